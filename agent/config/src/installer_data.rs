@@ -72,11 +72,11 @@ impl InstallerData {
     ///
     /// Fails if the marker is unknown or the JSON is invalid. The error never quotes the content,
     /// which has secrets.
-    pub fn parse_data_area(area: &[u8]) -> Result<Self, String> {
+    pub fn parse_data_area(area: &[u8]) -> Result<Self, InstallerDataError> {
         let marked = DATA_AREA_MARKERS
             .iter()
             .find_map(|marker| area.strip_prefix(marker.as_bytes()));
-        let text = marked.ok_or("the embedded data has an unsupported format version")?;
+        let text = marked.ok_or(InstallerDataError::UnsupportedFormat)?;
         let end = text
             .iter()
             .position(|byte| *byte == 0)
@@ -85,7 +85,7 @@ impl InstallerData {
             [] => Ok(Self::default()),
             text => serde_json::from_slice(text).map_err(|error| {
                 let (line, column) = (error.line(), error.column());
-                format!("the embedded data is corrupt at {line}:{column}")
+                InstallerDataError::Corrupt { line, column }
             }),
         }
     }
@@ -96,7 +96,10 @@ impl InstallerData {
     /// # Errors
     ///
     /// Fails if several configs match.
-    pub fn config_for_machine_ids(&self, ids: &[String]) -> Result<Option<&Secret>, String> {
+    pub fn config_for_machine_ids(
+        &self,
+        ids: &[String],
+    ) -> Result<Option<&Secret>, InstallerDataError> {
         let matching = |specific: bool| {
             let fits = move |one: &&EmbeddedConfig| match &one.machine {
                 Some(machine) => {
@@ -112,10 +115,7 @@ impl InstallerData {
         match (specific.as_slice(), any.as_slice()) {
             ([one], _) | ([], [one]) => Ok(Some(&one.document)),
             ([], []) => Ok(None),
-            _ => Err(
-                "cannot choose a config: several configs on the installer image match this machine"
-                    .to_owned(),
-            ),
+            _ => Err(InstallerDataError::AmbiguousConfig),
         }
     }
 }
@@ -150,6 +150,18 @@ fn is_same_id(left: &str, right: &str) -> bool {
         kept.flat_map(char::to_lowercase).collect()
     };
     normalize(left) == normalize(right)
+}
+
+/// The data embedded in an installer image cannot be used. No variant quotes the data, because it
+/// contains secrets.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallerDataError {
+    #[error("the embedded data has an unsupported format version")]
+    UnsupportedFormat,
+    #[error("the embedded data is corrupt at {line}:{column}")]
+    Corrupt { line: usize, column: usize },
+    #[error("cannot choose a config: several configs on the installer image match this machine")]
+    AmbiguousConfig,
 }
 
 #[cfg(test)]
@@ -254,7 +266,9 @@ mod tests {
     #[test]
     fn rejects_corrupt_or_oversized_installer_data_without_leaking_secrets() {
         for text in ["{\"enrolment\":\"secret", "[]", "secret"] {
-            let error = InstallerData::parse_data_area(&data_area(text)).unwrap_err();
+            let error = InstallerData::parse_data_area(&data_area(text))
+                .unwrap_err()
+                .to_string();
             assert!(
                 error.starts_with("the embedded data is corrupt") && !error.contains("secret"),
                 "{error}"

@@ -42,7 +42,10 @@ impl ImportedCredentials {
 
     /// Stores the credentials of a proxy URL, and returns the URL without them. Returns that URL as
     /// `Err` if the credentials are invalid or differ from those stored earlier.
-    pub(super) fn take_proxy_url_credentials(&mut self, url: &str) -> Result<String, String> {
+    pub(super) fn take_proxy_url_credentials(
+        &mut self,
+        url: &str,
+    ) -> Result<String, RejectedProxyCredentials> {
         let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(url.to_owned());
         };
@@ -59,13 +62,13 @@ impl ImportedCredentials {
                 .map(|text| text.into_owned())
         };
         let (Some(username), Some(password)) = (decoded(username), decoded(password)) else {
-            return Err(bare);
+            return Err(RejectedProxyCredentials { bare_url: bare });
         };
         let password = Secret::new(password);
         let user = UserCredentials { username, password };
         let other = self.proxy.as_ref().is_some_and(|known| *known != user);
         if other || user.username.is_empty() || user.username.contains(':') {
-            return Err(bare);
+            return Err(RejectedProxyCredentials { bare_url: bare });
         }
         self.proxy = Some(user);
         Ok(bare)
@@ -156,4 +159,11 @@ pub(super) fn parse_user_credentials(
     };
     let password = Secret::new(password);
     (!username.is_empty()).then_some(UserCredentials { username, password })
+}
+
+/// The credentials in a proxy URL are malformed, or differ from those in another proxy URL.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot import the credentials of proxy {bare_url}")]
+pub(super) struct RejectedProxyCredentials {
+    pub(super) bare_url: String,
 }

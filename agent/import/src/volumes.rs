@@ -88,7 +88,7 @@ pub(super) fn read_volumes(
                 ensure_volume_name(&mut volume, &volumes.kept, &origin, state);
                 volumes.kept.push((Value::Object(volume), origin));
             }
-            Err(mounted) => volumes.skipped_mounts.push(mounted),
+            Err(skipped) => volumes.skipped_mounts.push(skipped.mount_path),
         }
     }
     volumes
@@ -136,7 +136,7 @@ fn convert_volume(
     written: &[String],
     origin: &ValueOrigin,
     state: &mut ImportState,
-) -> Result<Map<String, Value>, String> {
+) -> Result<Map<String, Value>, SkippedVolume> {
     let text = |name: &str| {
         let value = volume.get(name).and_then(Value::as_str);
         value.unwrap_or_default().to_owned()
@@ -151,7 +151,7 @@ fn convert_volume(
         };
         let why = "mounts a path under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
         state.record_skipped(origin, why, hint);
-        return Err(mount);
+        return Err(SkippedVolume { mount_path: mount });
     }
     let is_certificate_dir = CERTIFICATE_DIRS
         .iter()
@@ -183,7 +183,7 @@ fn convert_volume(
                 hint,
             );
         }
-        return Err(mount);
+        return Err(SkippedVolume { mount_path: mount });
     };
     let what = format!("is imported with pathType {kind}, so {host} is created if it is missing");
     state.record_note(
@@ -267,4 +267,11 @@ fn path_to_label(path: &str) -> String {
         "" => "volume".to_owned(),
         text => text.to_owned(),
     }
+}
+
+/// An extra volume was left out of the imported config.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot import the volume mounted at {mount_path}")]
+struct SkippedVolume {
+    mount_path: String,
 }

@@ -70,9 +70,9 @@ impl fmt::Display for Target {
 }
 
 impl FromStr for Target {
-    type Err = String;
+    type Err = ParseTargetError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseTargetError> {
         let (name, address) = match text.split_once('=') {
             Some((name, address)) => (Some(name), address),
             None => (None, text),
@@ -85,9 +85,10 @@ impl FromStr for Target {
         let port = match port {
             None => machined_proto::PORT,
             Some(port) => port.parse().ok().filter(|port| *port != 0).ok_or_else(|| {
-                format!(
-                    "the port `{port}` in the node address `{text}` is not a number from 1 to 65535"
-                )
+                ParseTargetError::InvalidPort {
+                    port: port.to_owned(),
+                    text: text.to_owned(),
+                }
             })?,
         };
         Ok(Self {
@@ -98,8 +99,10 @@ impl FromStr for Target {
     }
 }
 
-fn invalid_target(text: &str) -> String {
-    format!("`{text}` is not a valid node: use [NAME=]HOST[:PORT], for example cp1=10.0.2.15")
+fn invalid_target(text: &str) -> ParseTargetError {
+    ParseTargetError::Malformed {
+        text: text.to_owned(),
+    }
 }
 
 /// Splits an address into its host and optional port. An IPv6 address needs brackets only if a port
@@ -121,7 +124,7 @@ fn split_host_port(address: &str) -> Option<(&str, Option<&str>)> {
     }
 }
 
-fn check_host(host: &str, text: &str) -> Result<(), String> {
+fn check_host(host: &str, text: &str) -> Result<(), ParseTargetError> {
     let valid = !host.is_empty() && rustls_pki_types::ServerName::try_from(host).is_ok();
     if valid {
         Ok(())
@@ -145,7 +148,9 @@ pub fn resolve_targets(
     for text in node_args {
         let target: Target = match context_nodes.iter().find(|node| node.name == *text) {
             Some(node) => from_context(node)?,
-            None => text.parse().map_err(Failure::usage)?,
+            None => text
+                .parse::<Target>()
+                .map_err(|e| Failure::usage(e.to_string()))?,
         };
         if targets.iter().any(|other| other.label() == target.label()) {
             return Err(Failure::usage(format!(
@@ -210,11 +215,20 @@ fn from_context(node: &ContextNode) -> Result<Target, Failure> {
     })
 }
 
+/// The text is not a node address.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseTargetError {
+    #[error("`{text}` is not a valid node: use [NAME=]HOST[:PORT], for example cp1=10.0.2.15")]
+    Malformed { text: String },
+    #[error("the port `{port}` in the node address `{text}` is not a number from 1 to 65535")]
+    InvalidPort { port: String, text: String },
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(text: &str) -> Result<(Option<String>, String, u16), String> {
+    fn parsed(text: &str) -> Result<(Option<String>, String, u16), ParseTargetError> {
         text.parse().map(|t: Target| (t.name, t.host, t.port))
     }
 

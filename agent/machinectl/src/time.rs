@@ -7,8 +7,23 @@ use jiff::{SignedDuration, Timestamp};
 /// The longest accepted duration (100 years). Anything longer is assumed to be a typo.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
+/// A duration or time on the command line is rejected.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseTimeError {
+    #[error("`{text}` is not a duration such as 90s, 5m or 1h30m")]
+    InvalidDuration { text: String },
+    #[error("the timeout must be longer than zero")]
+    ZeroTimeout,
+    #[error("the certificate lifetime `{text}` is shorter than the minimum of one minute")]
+    LifetimeTooShort { text: String },
+    #[error("the --since time `{text}` is neither a duration such as 10m nor an RFC 3339 time")]
+    InvalidSince { text: String },
+    #[error("the --since time `{text}` is too long ago")]
+    SinceTooLongAgo { text: String },
+}
+
 /// Parses a duration such as `90s`, `5m`, `1h30m` or `7d`, or a bare number of seconds.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, ParseTimeError> {
     let read = || -> Option<Duration> {
         if let Ok(seconds) = text.parse::<u64>() {
             return Some(Duration::from_secs(seconds));
@@ -19,46 +34,51 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let signed: SignedDuration = text.parse().ok()?;
         Duration::try_from(signed).ok()
     };
-    let invalid = || format!("`{text}` is not a duration such as 90s, 5m or 1h30m");
+    let invalid = || ParseTimeError::InvalidDuration {
+        text: text.to_owned(),
+    };
     read()
         .filter(|read| *read <= MAX_DURATION)
         .ok_or_else(invalid)
 }
 
 /// Parses a timeout, which must be longer than zero.
-pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, ParseTimeError> {
     match parse_duration(text)? {
-        Duration::ZERO => Err("the timeout must be longer than zero".to_owned()),
+        Duration::ZERO => Err(ParseTimeError::ZeroTimeout),
         read => Ok(read),
     }
 }
 
 /// Parses a certificate lifetime. It must be at least a minute, or the certificate would expire
 /// before it is used.
-pub fn parse_certificate_lifetime(text: &str) -> Result<Duration, String> {
+pub fn parse_certificate_lifetime(text: &str) -> Result<Duration, ParseTimeError> {
     let read = parse_duration(text)?;
     if read < Duration::from_secs(60) {
-        Err(format!(
-            "the certificate lifetime `{text}` is shorter than the minimum of one minute"
-        ))
+        Err(ParseTimeError::LifetimeTooShort {
+            text: text.to_owned(),
+        })
     } else {
         Ok(read)
     }
 }
 
 /// Parses an RFC 3339 time, or a duration before `now`, into milliseconds since the epoch.
-pub fn parse_since_to_epoch_ms(text: &str, now: Timestamp) -> Result<i64, String> {
+pub fn parse_since_to_epoch_ms(text: &str, now: Timestamp) -> Result<i64, ParseTimeError> {
     if let Ok(timestamp) = text.parse::<Timestamp>() {
         return Ok(timestamp.as_millisecond());
     }
-    let ago = parse_duration(text).map_err(|_| {
-        format!("the --since time `{text}` is neither a duration such as 10m nor an RFC 3339 time")
+    let ago = parse_duration(text).map_err(|_| ParseTimeError::InvalidSince {
+        text: text.to_owned(),
     })?;
-    let ago = SignedDuration::try_from(ago)
-        .map_err(|_| format!("the --since time `{text}` is too long ago"))?;
+    let ago = SignedDuration::try_from(ago).map_err(|_| ParseTimeError::SinceTooLongAgo {
+        text: text.to_owned(),
+    })?;
     let timestamp = now
         .checked_sub(ago)
-        .map_err(|_| format!("the --since time `{text}` is too long ago"))?;
+        .map_err(|_| ParseTimeError::SinceTooLongAgo {
+            text: text.to_owned(),
+        })?;
     Ok(timestamp.as_millisecond().max(1))
 }
 

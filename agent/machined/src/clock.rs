@@ -163,7 +163,7 @@ fn latest_not_before<'a>(certificates: impl Iterator<Item = &'a str>) -> Option<
 pub fn advance_if_behind(
     newest: Option<&ConfigEntry>,
     synchronized_ms: Option<i64>,
-) -> Result<Option<ClockAdjustment>, String> {
+) -> Result<Option<ClockAdjustment>, AdvanceClockError> {
     let from_ms = now_ms();
     let newest_ms =
         newest.map(|entry| ConfigAcceptanceTimes::from_generation(&entry.generation).earliest_ms());
@@ -180,7 +180,7 @@ pub fn advance_if_behind(
 /// enrolment certificates are valid.
 pub fn advance_for_certificates<'a>(
     certificates: impl Iterator<Item = &'a str>,
-) -> Result<Option<ClockAdjustment>, String> {
+) -> Result<Option<ClockAdjustment>, AdvanceClockError> {
     advance_clock(now_ms(), [], latest_not_before(certificates))
 }
 
@@ -188,18 +188,13 @@ fn advance_clock(
     from_ms: i64,
     past_times: impl IntoIterator<Item = i64>,
     not_before: Option<i64>,
-) -> Result<Option<ClockAdjustment>, String> {
+) -> Result<Option<ClockAdjustment>, AdvanceClockError> {
     // An NTP server is more reliable than the clock of the certificates' issuer.
     let not_before = not_before.filter(|_| !clock::is_synchronized());
     let Some(to_ms) = clock_advance_target(from_ms, past_times, not_before) else {
         return Ok(None);
     };
-    clock::set_system_time(to_ms).map_err(|e| {
-        format!(
-            "cannot advance the system clock to {}: {e}",
-            format_date(to_ms)
-        )
-    })?;
+    clock::set_system_time(to_ms).map_err(|error| AdvanceClockError { to_ms, error })?;
     Ok(Some(ClockAdjustment { from_ms, to_ms }))
 }
 
@@ -218,6 +213,14 @@ pub fn format_date(ms: i64) -> String {
         // The time is after the year 9999.
         Err(_) => format!("{ms} ms after 1970"),
     }
+}
+
+/// The kernel refused to set the system clock.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot advance the system clock to {}: {error}", format_date(*.to_ms))]
+pub struct AdvanceClockError {
+    to_ms: i64,
+    error: std::io::Error,
 }
 
 #[cfg(test)]

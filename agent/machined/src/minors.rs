@@ -95,7 +95,9 @@ impl MinorVersionTracker {
 async fn scan_etcd_data(board: &StatusBoard) -> SnapshotMinorVersions {
     let scanned =
         tokio::task::spawn_blocking(|| EtcdDataDir::default().read_database_versions()).await;
-    let scanned = scanned.unwrap_or_else(|error| Err(error.to_string()));
+    let scanned = scanned
+        .map_err(anyhow::Error::from)
+        .and_then(|read| Ok(read?));
     scanned.unwrap_or_else(|error| {
         let message = format!(
             "cannot read which etcd versions wrote this machine's etcd data directory: {error}"

@@ -14,6 +14,7 @@ mod version;
 
 use std::sync::Arc;
 
+use anyhow::{anyhow, bail};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::host::systemd::Systemd;
@@ -67,7 +68,7 @@ pub struct RealNodeControl {
 }
 
 impl RealNodeControl {
-    async fn service_state(&self, name: &str) -> Result<ServiceState, String> {
+    async fn service_state(&self, name: &str) -> anyhow::Result<ServiceState> {
         match self.systemd.unit_state(name).await {
             Probe::Seen(unit) => Ok(ServiceState {
                 name: name.to_owned(),
@@ -80,13 +81,13 @@ impl RealNodeControl {
                 name: name.to_owned(),
                 ..ServiceState::default()
             }),
-            Probe::Unreadable(why) => Err(format!("cannot read the state of unit {name}: {why}")),
+            Probe::Unreadable(why) => Err(anyhow!("cannot read the state of unit {name}: {why}")),
         }
     }
 }
 
 impl ServiceControl for RealNodeControl {
-    fn list_services(&self) -> BoxFuture<'_, Result<Vec<ServiceState>, String>> {
+    fn list_services(&self) -> BoxFuture<'_, anyhow::Result<Vec<ServiceState>>> {
         async {
             let states = MANAGED_SERVICES.iter().map(|name| self.service_state(name));
             futures_util::future::join_all(states)
@@ -101,31 +102,27 @@ impl ServiceControl for RealNodeControl {
         async move { self.systemd.unit_state(&name).await != Probe::Absent }.boxed()
     }
 
-    fn restart_service(&self, service: String) -> BoxFuture<'_, Result<(), String>> {
+    fn restart_service(&self, service: String) -> BoxFuture<'_, anyhow::Result<()>> {
         async move {
             if !MANAGED_SERVICES.contains(&service.as_str()) {
                 let known = MANAGED_SERVICES.join(", ");
-                return Err(format!(
+                bail!(
                     "cannot restart {service}: the managed services are {known}"
-                ));
+                );
             }
             let entry = self.ledger.active_config();
             let node = entry.is_none_or(|entry| entry.bundle.config.role().is_kubernetes_node());
             if !node && KUBERNETES_SERVICES.contains(&service.as_str()) {
-                return Err(format!(
+                bail!(
                     "cannot restart {service}: a machine with role etcd runs no Kubernetes components"
-                ));
+                );
             }
             if service == ETCD_UNIT {
                 self.check_etcd_restart_allowed().await?;
             }
-            let done = self
-                .systemd
-                .restart(&service)
-                .await
-                .map_err(|e| e.to_string());
+            let done = self.systemd.restart(&service).await;
             self.wake.wake();
-            done
+            Ok(done?)
         }
         .boxed()
     }

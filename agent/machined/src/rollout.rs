@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{anyhow, bail};
 use machine_config::Role;
-use machine_node::kube::{KubeApi, KubeClient};
+use machine_node::kube::{KubeApi, KubeClient, KubeError};
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{ReleaseCache, ReleaseCacheWriter, RolloutClient};
@@ -54,7 +55,7 @@ struct RolloutTaskState {
     follower: LeaderMonitor,
     verifier: RecordVerifier,
     term: Option<LeaderTerm>,
-    fetching: JoinSet<Result<(), String>>,
+    fetching: JoinSet<anyhow::Result<()>>,
     /// The error of the last attempt to fetch the release from another control plane.
     fetch_error: Option<String>,
 }
@@ -86,6 +87,7 @@ impl RolloutController {
                 let failure = Box::pin(self.reconcile(&entry, &mut state, started.elapsed()))
                     .await
                     .err()
+                    .map(|e| e.to_string())
                     .unwrap_or_default();
                 // Log failures only during a known rollout. Otherwise the cause is a missing API
                 // server, which the stages already report.
@@ -111,7 +113,7 @@ impl RolloutController {
         }
     }
 
-    fn client(&self, entry: &ConfigEntry) -> Result<KubeClient, String> {
+    fn client(&self, entry: &ConfigEntry) -> Result<KubeClient, KubeError> {
         self.kube
             .client(&machine_node::kube::access::cluster_access(entry))
     }
@@ -131,14 +133,12 @@ impl RolloutController {
         entry: &Arc<ConfigEntry>,
         state: &mut RolloutTaskState,
         now: Duration,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let (client, name) = (self.client(entry)?, entry.bundle.config.hostname().as_str());
         // Lock the cache before reading the record, because a new rollout stores its release before
         // it writes its record.
         let cache_guard = self.release_cache.try_lock();
-        let stored = record::read_rollout_record(&client)
-            .await
-            .map_err(|e| e.to_string())?;
+        let stored = record::read_rollout_record(&client).await?;
         let trusted = state
             .verifier
             .is_trusted(entry, &client, stored.as_ref())
@@ -148,7 +148,7 @@ impl RolloutController {
             .set_rollout(stored.clone().map(|stored| self.for_display(stored)));
         if !trusted {
             state.term = None;
-            return Err(trust::UNTRUSTED_RECORD_MESSAGE.to_owned());
+            bail!(trust::UNTRUSTED_RECORD_MESSAGE);
         }
         let needed = stored
             .as_ref()
@@ -200,7 +200,7 @@ impl RolloutController {
         match written {
             // A user or a new leader changed the record. The next pass reads the change.
             Err(RecordError::Changed) => Ok(()),
-            written => written.map_err(|e| e.to_string()),
+            written => written.map_err(Into::into),
         }
     }
 
@@ -213,7 +213,7 @@ impl RolloutController {
         cache_guard: Option<ReleaseCacheWriter>,
     ) {
         if let Some(Ok(fetched)) = state.fetching.try_join_next() {
-            state.fetch_error = fetched.err();
+            state.fetch_error = fetched.err().map(|e| e.to_string());
         }
         match (needed, cache_guard) {
             (Some(rollout), Some(cache_guard))
@@ -241,7 +241,7 @@ async fn fetch_release(
     entry: Arc<ConfigEntry>,
     rollout: Rollout,
     cache_guard: ReleaseCacheWriter,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let (machines, own) = (
         RolloutClient::new(&entry)?,
         entry.bundle.config.hostname().as_str(),
@@ -263,7 +263,7 @@ async fn fetch_release(
             )),
         }
     }
-    Err(format!(
+    Err(anyhow!(
         "run machinectl rollout start with the same file to upload the release again{}",
         errors.concat()
     ))

@@ -10,6 +10,7 @@ use futures_util::{Stream, StreamExt};
 use machine_config::Role;
 use machine_node::Node;
 use machine_node::host::systemd::Systemd;
+use machine_node::kube::KubeError;
 use machine_node::ledger::{ConfigEntry, Ledger};
 
 use crate::wake::WakeSignal;
@@ -44,7 +45,7 @@ async fn run_watch<News: Stream<Item = ()>>(
     ledger: &Ledger,
     wake: &WakeSignal,
     applies_to: fn(Role) -> bool,
-    start_watch: impl AsyncFn(&ConfigEntry) -> Result<News, String>,
+    start_watch: impl AsyncFn(&ConfigEntry) -> Result<News, KubeError>,
 ) {
     let mut was_connected = false;
     loop {

@@ -73,6 +73,9 @@ pub enum NodeError {
     /// A machine operation, such as a reboot or a reset, could not be completed.
     #[error("{0}")]
     Operation(String),
+    /// The last run of the etcd backup helper failed.
+    #[error("{why}")]
+    BackupFailed { why: String },
     /// The ledger could not be written.
     #[error(transparent)]
     Ledger(#[from] LedgerError),

@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod cluster;
 pub mod data;
+mod error;
 pub mod leadership_backoff;
 pub(crate) mod locked_secrets;
 pub mod memory;
@@ -22,8 +23,10 @@ use machine_plan::render::ETCD_CLIENT_PORT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+pub use error::EtcdError;
+
 /// A streamed etcd snapshot. Each item is a chunk of the file and the number of bytes that remain.
-pub type SnapshotStream = BoxStream<'static, Result<(Vec<u8>, u64), String>>;
+pub type SnapshotStream = BoxStream<'static, Result<(Vec<u8>, u64), EtcdError>>;
 
 /// The loopback addresses on which the local etcd member can be reached, regardless of the node's
 /// IP address.
@@ -104,7 +107,7 @@ pub(crate) async fn check_http_health_endpoint(address: SocketAddr, path: &str) 
 
 /// Fetches the local etcd member's metrics in Prometheus text format. Returns an empty string if
 /// nothing listens on the port.
-pub async fn fetch_metrics() -> Result<String, String> {
+pub async fn fetch_metrics() -> Result<String, EtcdError> {
     let addresses = [
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -117,12 +120,16 @@ pub async fn fetch_metrics() -> Result<String, String> {
     .await
     {
         Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => return Ok(String::new()),
-        Ok(response) => response.map_err(|e| e.to_string())?,
-        Err(_) => return Err(timeout_message()),
+        Ok(response) => response?,
+        Err(_) => {
+            return Err(EtcdError::Timeout {
+                seconds: RESPONSE_TIMEOUT.as_secs(),
+            });
+        }
     };
     match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
-        _ => Err(crate::host::journal::truncate_to_line(&response, 300)),
+        _ => Err(EtcdError::MetricsRefused { response }),
     }
 }
 

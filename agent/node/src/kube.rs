@@ -39,8 +39,11 @@ use zeroize::Zeroizing;
 
 use super::NodeError;
 pub use client::{KubeClient, PatchType, percent_encode};
-pub use connector::{ApiServerConnector, ClientIdentity, client_tls_config, host_and_port};
+pub use connector::{
+    ApiServerConnector, ClientIdentity, TlsConfigError, client_tls_config, host_and_port,
+};
 pub use error::KubeError;
+pub use kubeconfig::KubeconfigError;
 pub(crate) use objects::ObjectMeta;
 pub use objects::{NodeObject, ObjectList, Pod};
 pub use resource::{eviction_version, resolve_collection_path};
@@ -117,7 +120,7 @@ impl KubeApi {
     pub async fn probe_api_server_readiness(&self, access: &ClusterAccess) -> Probe<()> {
         let client = match self.client(access) {
             Ok(client) => client,
-            Err(why) => return Probe::Unreadable(why),
+            Err(why) => return Probe::Unreadable(why.to_string()),
         };
         match client.check_get_succeeds("/readyz").await {
             Ok(()) => Probe::Seen(()),
@@ -130,7 +133,7 @@ impl KubeApi {
     pub async fn observe_node(&self, access: &ClusterAccess, name: &str) -> Probe<ObservedNode> {
         let client = match self.client(access) {
             Ok(client) => client,
-            Err(why) => return Probe::Unreadable(why),
+            Err(why) => return Probe::Unreadable(why.to_string()),
         };
         match client.get::<NodeObject>(&node_path(name)).await {
             Ok(node) => {
@@ -157,7 +160,7 @@ impl KubeApi {
     ) -> Probe<Arc<[ObservedPeerNode]>> {
         let client = match self.client(access) {
             Ok(client) => client,
-            Err(why) => return Probe::Unreadable(why),
+            Err(why) => return Probe::Unreadable(why.to_string()),
         };
         // The watch keeps the list current, so only check that the API server still responds.
         if let Some(others) = self.node_cache.all_except(own_name) {
@@ -187,7 +190,7 @@ impl KubeApi {
     ) -> Probe<Vec<IpAddr>> {
         let client = match self.client(access) {
             Ok(client) => client,
-            Err(why) => return Probe::Unreadable(why),
+            Err(why) => return Probe::Unreadable(why.to_string()),
         };
         let label = percent_encode("node-role.kubernetes.io/control-plane");
         match client
@@ -213,16 +216,14 @@ impl KubeApi {
         &self,
         access: &ClusterAccess,
         own_name: &str,
-    ) -> Result<impl Stream<Item = ()> + use<>, String> {
+    ) -> Result<impl Stream<Item = ()> + use<>, KubeError> {
         let client = self.client(access)?;
         let nodes = client
             .get::<ObjectList<NodeObject>>(CACHED_NODES_PATH)
-            .await;
-        let nodes = nodes.map_err(|e| e.to_string())?;
+            .await?;
         let events = client
             .watch::<NodeObject>(NODES_PATH, nodes.resource_version())
-            .await;
-        let events = events.map_err(|e| e.to_string())?;
+            .await?;
         let nodes = nodes.items();
         // Other Nodes update their status every few minutes. Only this Node's readiness matters
         // here.
@@ -254,18 +255,18 @@ impl KubeApi {
 
     /// Returns a client for `access`. The client is reused until the credentials or the server
     /// change.
-    pub fn client(&self, access: &ClusterAccess) -> Result<KubeClient, String> {
+    pub fn client(&self, access: &ClusterAccess) -> Result<KubeClient, KubeError> {
         let path = &access.kubeconfig;
         // A worker's kubeconfig only refers to the certificate file, which kubelet renews.
         let kubelet_cert = std::fs::read(KUBELET_CERTIFICATE).map(Zeroizing::new);
         let kubelet_cert = kubelet_cert.unwrap_or_default();
         if access.kubeconfig == KUBELET_KUBECONFIG && kubelet_cert.is_empty() {
-            return Err(
-                "kubelet has not yet received its client certificate from the cluster".into(),
-            );
+            return Err(KubeError::NoKubeletCertificate);
         }
-        let text = std::fs::read_to_string(path)
-            .map_err(|e| format!("cannot read the kubeconfig {path}: {e}"))?;
+        let text = std::fs::read_to_string(path).map_err(|error| KubeError::ReadKubeconfig {
+            path: path.to_owned(),
+            error,
+        })?;
         let text = Secret::new(text);
         let key = digest(
             [
@@ -283,14 +284,17 @@ impl KubeApi {
         let (host, port) = match access.server {
             Some(server) => (server.ip().to_string(), server.port()),
             None => connector::host_and_port(&parsed.server).ok_or_else(|| {
-                format!(
-                    "invalid kubeconfig {path}: the server URL is not of the form https://HOST:PORT"
-                )
+                KubeError::InvalidServerUrl {
+                    path: path.to_owned(),
+                }
             })?,
         };
         let connector =
             ApiServerConnector::new(host.as_str(), port, &parsed.ca_pem, Some(&parsed.identity))
-                .map_err(|why| format!("{path}: {why}"))?;
+                .map_err(|error| KubeError::InvalidTlsConfig {
+                    path: path.to_owned(),
+                    error,
+                })?;
         let client = KubeClient::new(connector);
         *self.cached() = Some((key, client.clone()));
         Ok(client)

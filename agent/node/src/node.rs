@@ -99,7 +99,7 @@ impl Node {
     pub async fn watch_kubernetes_nodes(
         &self,
         entry: &ConfigEntry,
-    ) -> Result<impl futures_util::Stream<Item = ()> + use<>, String> {
+    ) -> Result<impl futures_util::Stream<Item = ()> + use<>, crate::kube::KubeError> {
         let name = entry.bundle.config.hostname().as_str();
         self.kube
             .watch_nodes(&self.default_cluster_access(entry), name)

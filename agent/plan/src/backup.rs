@@ -67,18 +67,16 @@ impl SharedBackupRecord {
     pub const VERSION: u32 = 1;
 
     /// Serializes the record to the JSON that is stored in etcd.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, String> {
-        serde_json::to_vec(self).map_err(|e| e.to_string())
+    pub fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
+        serde_json::to_vec(self)
     }
 
     /// Parses the JSON that is stored in etcd. Fails on an unknown format version.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
-        let record: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BackupRecordError> {
+        let record: Self = serde_json::from_slice(bytes)?;
         match record.version {
             Self::VERSION => Ok(record),
-            other => Err(format!(
-                "the etcd backup record has format version {other}, but this agent supports only version 1"
-            )),
+            other => Err(BackupRecordError::UnsupportedFormat { version: other }),
         }
     }
 }
@@ -360,6 +358,17 @@ pub fn disk_space_failure(space: FileSystemSpace, database: u64) -> Option<Backu
             "free up space on /var, keep fewer backups (cluster.etcd.backup.keep), or enlarge the disk"
                 .to_owned(),
     })
+}
+
+/// The backup record in etcd cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupRecordError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(
+        "the etcd backup record has format version {version}, but this agent supports only version 1"
+    )]
+    UnsupportedFormat { version: u32 },
 }
 
 #[cfg(test)]

@@ -97,23 +97,20 @@ impl MaintenanceLock {
     pub const VERSION: u32 = 1;
 
     /// Serializes the lock to the JSON that is stored in etcd.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, String> {
-        serde_json::to_vec(self).map_err(|e| e.to_string())
+    pub fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
+        serde_json::to_vec(self)
     }
 
     /// Parses the JSON that is stored in etcd. Fails on an unknown format version.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, LockRecordError> {
         #[derive(Deserialize)]
         struct VersionOnly {
             version: u32,
         }
-        let format: VersionOnly = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+        let format: VersionOnly = serde_json::from_slice(bytes)?;
         match format.version {
-            Self::VERSION => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
-            other => Err(format!(
-                "the maintenance lock record in etcd has format version {other}, but this agent supports only version {}",
-                Self::VERSION
-            )),
+            Self::VERSION => serde_json::from_slice(bytes).map_err(LockRecordError::from),
+            other => Err(LockRecordError::UnsupportedFormat { version: other }),
         }
     }
 
@@ -317,6 +314,18 @@ pub fn is_lock_renewal(
     existing: Option<&ObservedLock>,
 ) -> bool {
     existing.is_some_and(|observed| observed.maintenance_lock.member == maintenance_lock.member)
+}
+
+/// The maintenance lock record in etcd cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum LockRecordError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(
+        "the maintenance lock record in etcd has format version {version}, but this agent supports only version {}",
+        MaintenanceLock::VERSION
+    )]
+    UnsupportedFormat { version: u32 },
 }
 
 #[cfg(test)]

@@ -13,7 +13,10 @@ pub mod skew;
 mod tests;
 mod trial;
 
-pub use component::{ComponentMinors, MinorUpgrade, MinorVersionStatus, VersionedComponent};
+pub use component::{
+    ComponentMinors, MinorUpgrade, MinorVersionStatus, ParseMinorVersionError,
+    UnknownComponentError, VersionedComponent,
+};
 pub use image::{BundledMinorVersions, OsImageVersions, parse_minor_version};
 pub use pins::{PinnedVersions, VersionMismatch};
 pub use pre_upgrade_backup::{PreUpgradeBackupState, pre_upgrade_backup_state};

@@ -50,13 +50,13 @@ pub struct RecordedOsVersions {
 }
 
 /// Returns the disk that contains an installed machine, if any. Fails if several disks do.
-pub fn find_disk_with_installation(disks: &[Disk]) -> Result<Option<&Disk>, String> {
+pub fn find_disk_with_installation(disks: &[Disk]) -> Result<Option<&Disk>, ReinstallError> {
     let mut machines = disks.iter().filter(|disk| disk.contents.is_installation());
     match (machines.next(), machines.next()) {
-        (Some(disk), Some(other)) => Err(format!(
-            "cannot choose a disk because disks {} and {} both contain an installed machine: detach one of them",
-            disk.path, other.path
-        )),
+        (Some(disk), Some(other)) => Err(ReinstallError::SeveralInstallations {
+            first: disk.path.clone(),
+            second: other.path.clone(),
+        }),
         (disk, _) => Ok(disk),
     }
 }
@@ -68,21 +68,25 @@ pub fn should_reinstall(
     history: RecordedOsVersions,
     image_version: OsVersion,
     downgrade: bool,
-) -> Result<bool, String> {
+) -> Result<bool, ReinstallError> {
     let (path, boots) = (&disk.path, disk.contents == DiskContents::Installation);
     match current_version(disk, history) {
         Some(installed_version) if installed_version == image_version => Ok(!boots),
         Some(installed_version) if installed_version > image_version && !downgrade && boots => {
             Ok(false)
         }
-        Some(installed_version) if installed_version > image_version && !downgrade => Err(format!(
-            "{path} has version {installed_version}, but this installer image has the older version {image_version}: \
-             use an image of {installed_version} or later, or create the image with --downgrade"
-        )),
-        _ if image_version < history.minimum_version => Err(format!(
-            "cannot install version {image_version} on {path}: the minimum allowed version is {}",
-            history.minimum_version
-        )),
+        Some(installed_version) if installed_version > image_version && !downgrade => {
+            Err(ReinstallError::OlderImage {
+                path: path.clone(),
+                installed_version,
+                image_version,
+            })
+        }
+        _ if image_version < history.minimum_version => Err(ReinstallError::BelowMinimumVersion {
+            path: path.clone(),
+            image_version,
+            minimum: history.minimum_version,
+        }),
         _ => Ok(true),
     }
 }
@@ -98,6 +102,32 @@ fn current_version(disk: &Disk, history: RecordedOsVersions) -> Option<OsVersion
         (slot == history.kept, slot != history.staged, slot)
     };
     slots.max_by_key(rank)
+}
+
+/// The reason why the installer refuses to reinstall a machine.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReinstallError {
+    #[error(
+        "cannot choose a disk because disks {first} and {second} both contain an installed machine: detach one of them"
+    )]
+    SeveralInstallations { first: String, second: String },
+    #[error(
+        "{path} has version {installed_version}, but this installer image has the older version {image_version}: \
+             use an image of {installed_version} or later, or create the image with --downgrade"
+    )]
+    OlderImage {
+        path: String,
+        installed_version: OsVersion,
+        image_version: OsVersion,
+    },
+    #[error(
+        "cannot install version {image_version} on {path}: the minimum allowed version is {minimum}"
+    )]
+    BelowMinimumVersion {
+        path: String,
+        image_version: OsVersion,
+        minimum: OsVersion,
+    },
 }
 
 #[cfg(test)]

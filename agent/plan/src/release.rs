@@ -9,8 +9,9 @@ mod version;
 
 pub use inactive_slot::{BootPreflight, BootRefusal};
 pub use manifest::{
-    BootSpec, MANIFEST_FORMAT, PartDestination, ReleaseManifest, ReleasePart, TargetPartition,
+    BootSpec, MANIFEST_FORMAT, ManifestViolation, PartDestination, ReleaseManifest,
+    ReleaseManifestError, ReleasePart, TargetPartition,
 };
 pub use preflight::{PreflightContext, insufficient_space_message, preflight_failures};
-pub use rollback::{LastTrial, OsSlots};
-pub use version::OsVersion;
+pub use rollback::{LastTrial, OsSlots, RollbackError};
+pub use version::{OsVersion, ParseOsVersionError};

@@ -22,18 +22,20 @@ mod step;
 mod tests;
 mod trust;
 
-pub use commands::RolloutControlCommand;
-pub use gate::{EXTENDED_GATES_FEATURE, GateState, GateTally, RolloutGate};
-pub use hours::MaintenanceWindow;
+pub use commands::{RolloutCommandError, RolloutControlCommand};
+pub use gate::{EXTENDED_GATES_FEATURE, GateState, GateTally, ParseGateError, RolloutGate};
+pub use hours::{MaintenanceWindow, ParseWindowError};
 pub use leader::{LEADER_LEASE, LeaderMonitor};
 pub use minor_steps::TargetMinorVersions;
 pub use observation::{
     ClusterListing, ListedMachine, MachineStatusReport, OperationInProgress, RequestOutcome,
     RolloutObservation, STAGES_REQUIRED_FOR_HEALTH, TrialBootState,
 };
-pub use options::{MaxUnavailable, RolloutSettings};
+pub use options::{MaxUnavailable, ParseMaxUnavailableError, RolloutSettings};
 pub use plan::{RolloutEffect, RolloutPassPlan, plan_rollout_pass};
-pub use record::{MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase};
+pub use record::{
+    MachineProgress, MachineUpgradeState, ParseRolloutError, RollbackRecord, Rollout, RolloutPhase,
+};
 pub use start::{PreflightReply, RolloutRequest};
 pub use step::RolloutStep;
 pub use trust::{RecordTrust, RecordTrustCheck, SEALED_ROLLOUTS_FEATURE};

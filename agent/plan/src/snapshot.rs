@@ -3,9 +3,11 @@
 
 mod database;
 mod encrypted;
+mod error;
 mod versions;
 
 pub use encrypted::{EncryptedValue, sample_encrypted_values};
+pub use error::SnapshotError;
 use sha2::{Digest, Sha256};
 pub use versions::{SnapshotMinorVersions, read_snapshot_minor_versions};
 
@@ -41,15 +43,12 @@ impl SnapshotChecksumVerifier {
 
     /// Checks the snapshot's trailing digest, and returns the SHA-256 of the whole file in
     /// hexadecimal, as `sha256sum` prints it.
-    pub fn verify_and_return_sha256(self) -> Result<String, String> {
+    pub fn verify_and_return_sha256(self) -> Result<String, SnapshotError> {
         let digest = self.database_hash.finalize();
         if self.size > DIGEST_LEN as u64 && self.tail[..] == digest[..] {
             Ok(data_encoding::HEXLOWER.encode(&self.file_hash.finalize()))
         } else {
-            Err(format!(
-                "the etcd snapshot is incomplete or corrupt: the checksum of the {} bytes received does not match",
-                self.size
-            ))
+            Err(SnapshotError::ChecksumMismatch { size: self.size })
         }
     }
 }
@@ -62,7 +61,7 @@ mod tests {
         [data, &Sha256::digest(data)[..]].concat()
     }
 
-    fn received(bytes: &[u8], chunk_size: usize) -> Result<String, String> {
+    fn received(bytes: &[u8], chunk_size: usize) -> Result<String, SnapshotError> {
         let mut checked = SnapshotChecksumVerifier::default();
         bytes
             .chunks(chunk_size)
@@ -77,8 +76,8 @@ mod tests {
         let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(&intact));
         for chunk_size in [1, 31, 32, 33, 512, 2000] {
             assert_eq!(
-                received(&intact, chunk_size).as_ref(),
-                Ok(&digest),
+                received(&intact, chunk_size).unwrap(),
+                digest,
                 "{chunk_size}"
             );
         }

@@ -52,7 +52,7 @@ pub(super) fn import_proxy_env_vars(item: Option<InputValue>, state: &mut Import
                     "set proxy in the ClusterSecrets, which has one username and password for all requests",
                 ),
             }
-            let url = url.unwrap_or_else(|bare| bare);
+            let url = url.unwrap_or_else(|rejected| rejected.bare_url);
             state.draft.set_if_valid(to.key(field), url, value.origin);
         }
     }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
-use machine_plan::minor_versions::VersionedComponent;
-use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, RolloutGate};
+use machine_plan::minor_versions::{ParseMinorVersionError, VersionedComponent};
+use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, ParseGateError, RolloutGate};
 
 use super::OutputArgs;
 use crate::time::{parse_duration, parse_timeout};
@@ -114,13 +114,27 @@ pub struct StartRolloutArgs {
     pub follow: RolloutWaitArgs,
 }
 
-fn parse_minor_version(component: VersionedComponent, text: &str) -> Result<String, String> {
+/// The value of `--wait-for` is rejected.
+#[derive(Debug, thiserror::Error)]
+enum GateArgumentError {
+    #[error(transparent)]
+    Syntax(#[from] ParseGateError),
+    #[error("{hint}")]
+    LikelyMistake { hint: String },
+}
+
+fn parse_minor_version(
+    component: VersionedComponent,
+    text: &str,
+) -> Result<String, ParseMinorVersionError> {
     component
         .parse_minor(text)
         .map(|minor| component.format_version(minor))
 }
 
-fn parse_gate(text: &str) -> Result<RolloutGate, String> {
+fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
     let gate: RolloutGate = text.parse()?;
-    gate.likely_mistake().map_or(Ok(gate), Err)
+    gate.likely_mistake().map_or(Ok(gate), |hint| {
+        Err(GateArgumentError::LikelyMistake { hint })
+    })
 }

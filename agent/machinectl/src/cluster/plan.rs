@@ -230,8 +230,8 @@ fn adapt_config(
     machine: &VirtualMachine,
     disabled_flags: &[(&str, &str)],
     start_timeout: Option<u64>,
-) -> Result<String, String> {
-    let mut value: Value = serde_saphyr::from_str(config).map_err(|error| error.to_string())?;
+) -> Result<String, Box<dyn std::error::Error>> {
+    let mut value: Value = serde_saphyr::from_str(config)?;
     // Two NICs: one to this host, and one to the other machines.
     if let Some(address) = &machine.address {
         value["machine"]["network"] = json!({
@@ -268,7 +268,7 @@ fn adapt_config(
             }
         }
     }
-    serde_saphyr::to_string(&value).map_err(|error| error.to_string())
+    Ok(serde_saphyr::to_string(&value)?)
 }
 
 #[cfg(test)]

@@ -67,21 +67,17 @@ impl<'a> Tpm<'a> {
         Ok(arguments.map(str::to_owned).to_vec())
     }
 
-    async fn run_swtpm(&self) -> Result<(), String> {
+    async fn run_swtpm(&self) -> Result<(), SwtpmError> {
         // A socket left by a killed swtpm would make the new one look ready too early.
         let _ = std::fs::remove_file(self.file("socket"));
         let mut child = self.spawn().map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                "swtpm is not installed (apt install swtpm, or brew install swtpm)".to_owned()
-            }
-            _ => format!("cannot run swtpm: {}", files::describe_io_error(&error)),
+            std::io::ErrorKind::NotFound => SwtpmError::NotInstalled,
+            _ => SwtpmError::Spawn { error },
         })?;
         let ready = tokio::time::timeout(START_TIMEOUT, self.wait_for_socket(&mut child)).await;
         let ready = ready.unwrap_or_else(|_| {
             let seconds = START_TIMEOUT.as_secs();
-            Err(format!(
-                "the TPM emulator swtpm did not start within {seconds} s"
-            ))
+            Err(SwtpmError::Timeout { seconds })
         });
         if ready.is_err() {
             let _ = child.kill().await;
@@ -108,13 +104,13 @@ impl<'a> Tpm<'a> {
             .spawn()
     }
 
-    async fn wait_for_socket(&self, child: &mut Child) -> Result<(), String> {
+    async fn wait_for_socket(&self, child: &mut Child) -> Result<(), SwtpmError> {
         while !self.file("socket").exists()
             || process::running_pid_from_file(&self.file("pid")).is_none()
         {
             if let Ok(Some(status)) = child.try_wait() {
                 let log = self.file("log");
-                return Err(format!("swtpm failed ({status}), see {}", log.display()));
+                return Err(SwtpmError::Exited { status, log });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -144,4 +140,20 @@ impl<'a> Tpm<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// The TPM emulator did not start.
+#[derive(Debug, thiserror::Error)]
+enum SwtpmError {
+    #[error("swtpm is not installed (apt install swtpm, or brew install swtpm)")]
+    NotInstalled,
+    #[error("cannot run swtpm: {}", files::describe_io_error(.error))]
+    Spawn { error: std::io::Error },
+    #[error("the TPM emulator swtpm did not start within {seconds} s")]
+    Timeout { seconds: u64 },
+    #[error("swtpm failed ({status}), see {}", .log.display())]
+    Exited {
+        status: std::process::ExitStatus,
+        log: PathBuf,
+    },
 }

@@ -152,8 +152,11 @@ fn validate_credentials(
 }
 
 pub(super) fn parse_nodes(node_args: &[String]) -> Result<Vec<ContextNode>, Failure> {
-    let targets: Result<Vec<Target>, String> = node_args.iter().map(|text| text.parse()).collect();
-    let targets = targets.map_err(Failure::usage)?;
+    let targets: Result<Vec<Target>, _> = node_args
+        .iter()
+        .map(|text| text.parse::<Target>())
+        .collect();
+    let targets = targets.map_err(|e| Failure::usage(e.to_string()))?;
     let mut nodes: Vec<ContextNode> = Vec::with_capacity(targets.len());
     for node in targets.iter().map(Target::to_context_node) {
         if nodes.iter().any(|other| other.name == node.name) {

@@ -20,7 +20,10 @@ pub(super) async fn run(common: &GlobalArgs, args: LogsArgs) -> Result<(), Failu
     let request = &LogsRequest {
         unit: args.unit,
         follow: args.follow,
-        since_ms: since.transpose().map_err(Failure::usage)?.unwrap_or(0),
+        since_ms: since
+            .transpose()
+            .map_err(|e| Failure::usage(e.to_string()))?
+            .unwrap_or(0),
         tail: args.tail,
         boot: args.boot,
         // Some older agents remove secrets only if this is set.

@@ -47,7 +47,8 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportBundleArgs) -> Result<
         .and_then(|facts| ClientRole::from_organizations(&facts.organizations));
     let options = &CollectOptions {
         role: role.unwrap_or(ClientRole::Reader),
-        since_ms: time::parse_since_to_epoch_ms(&args.since, now).map_err(Failure::usage)?,
+        since_ms: time::parse_since_to_epoch_ms(&args.since, now)
+            .map_err(|e| Failure::usage(e.to_string()))?,
         timeout: args.timeout,
     };
 

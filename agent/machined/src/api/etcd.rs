@@ -20,7 +20,10 @@ use super::NodeControl;
 pub(super) async fn list_members(
     control: &dyn NodeControl,
 ) -> Result<v1::EtcdMembersResponse, Status> {
-    let members = control.list_members().await.map_err(Status::unavailable)?;
+    let members = control
+        .list_members()
+        .await
+        .map_err(|e| Status::unavailable(e.to_string()))?;
     let members = members.into_iter().map(member_to_proto).collect();
     Ok(v1::EtcdMembersResponse { members })
 }
@@ -31,7 +34,10 @@ pub(super) async fn remove_dead_member(
     control: &dyn NodeControl,
     request: &v1::EtcdRemoveMemberRequest,
 ) -> Result<String, Status> {
-    let members = control.list_members().await.map_err(Status::unavailable)?;
+    let members = control
+        .list_members()
+        .await
+        .map_err(|e| Status::unavailable(e.to_string()))?;
     let id = MemberId(request.id);
     let member = members.iter().find(|member| member.id == id);
     let member = member.ok_or_else(|| Status::not_found(format!("etcd has no member {id}")))?;
@@ -56,7 +62,7 @@ pub(super) async fn remove_dead_member(
     }
     let name = member.display_name().to_owned();
     let removed = control.remove_member(id, name.clone()).await;
-    removed.map_err(Status::unavailable)?;
+    removed.map_err(|e| Status::unavailable(e.to_string()))?;
     Ok(name)
 }
 
@@ -66,7 +72,10 @@ pub(super) async fn stream_snapshot(
     control: &dyn NodeControl,
 ) -> Result<BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>, Status> {
     Ok(snapshot_responses(
-        control.snapshot().await.map_err(Status::unavailable)?,
+        control
+            .snapshot()
+            .await
+            .map_err(|e| Status::unavailable(e.to_string()))?,
     ))
 }
 
@@ -78,7 +87,7 @@ fn snapshot_responses(
             blob,
             remaining_bytes,
         }),
-        Err(why) => Err(Status::unavailable(why)),
+        Err(why) => Err(Status::unavailable(why.to_string())),
     });
     stream.boxed()
 }
@@ -87,7 +96,10 @@ fn snapshot_responses(
 pub(super) async fn list_backups(
     control: &dyn NodeControl,
 ) -> Result<v1::EtcdBackupsResponse, Status> {
-    let stored = control.list_backups().await.map_err(Status::internal)?;
+    let stored = control
+        .list_backups()
+        .await
+        .map_err(|e| Status::internal(e.to_string()))?;
     let to_proto = |stored: BackupMetadata| v1::EtcdBackupInfo {
         name: stored.name,
         machine: stored.machine,
@@ -111,7 +123,10 @@ pub(super) async fn stream_backup(
     let missing = format!(
         "this machine has no etcd backup {name}; list the backups with machinectl etcd backups"
     );
-    let found = control.open_backup(name).await.map_err(Status::internal)?;
+    let found = control
+        .open_backup(name)
+        .await
+        .map_err(|e| Status::internal(e.to_string()))?;
     Ok(snapshot_responses(
         found.ok_or_else(|| Status::not_found(missing))?,
     ))

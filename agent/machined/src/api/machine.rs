@@ -214,7 +214,7 @@ impl MachineService for MachineHandler {
             .control
             .list_services()
             .await
-            .map_err(Status::unavailable)?;
+            .map_err(|e| Status::unavailable(e.to_string()))?;
         let services = services.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListServicesResponse { services }))
     }

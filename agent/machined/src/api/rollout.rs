@@ -82,12 +82,15 @@ impl RolloutService for RolloutApi {
         };
         let head = start_request.release.unwrap_or_default();
         let minors = messages::parse_target_minors(&start_request.kubernetes, &start_request.etcd)
-            .map_err(Status::invalid_argument)?;
+            .map_err(|e| Status::invalid_argument(e.to_string()))?;
         let manifest =
             if head.manifest.is_empty() && minors.last_upgrade_per_component().next().is_some() {
                 None
             } else {
-                Some(ReleaseManifest::parse(&head.manifest).map_err(Status::failed_precondition)?)
+                Some(
+                    ReleaseManifest::parse(&head.manifest)
+                        .map_err(|e| Status::failed_precondition(e.to_string()))?,
+                )
             };
         let version = manifest.as_ref().map_or_else(
             || context.control.installed_versions().running,
@@ -106,7 +109,7 @@ impl RolloutService for RolloutApi {
             requested_by: peer.audit_name(),
             requested_ms: now_ms(),
             options: messages::parse_options(&start_request.options.unwrap_or_default())
-                .map_err(Status::invalid_argument)?,
+                .map_err(|e| Status::invalid_argument(e.to_string()))?,
             except: start_request.except,
             retry: start_request.retry,
         };

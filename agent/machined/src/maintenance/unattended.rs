@@ -79,13 +79,12 @@ async fn attempt(
     }
     let disks = disks::list_disks().await?;
     if settings.renew
-        && let Some(disk) =
-            reinstall::find_disk_with_installation(&disks).map_err(anyhow::Error::msg)?
+        && let Some(disk) = reinstall::find_disk_with_installation(&disks)?
     {
         let history = Installer::slot_history(disk).await;
         let due =
             reinstall::should_reinstall(disk, history, image::os_version(), settings.downgrade);
-        if due.map_err(anyhow::Error::msg)? {
+        if due? {
             installer.reinstall(Path::new(&disk.path)).await?;
             return Ok(NextAction::Stop);
         }

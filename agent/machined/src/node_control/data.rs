@@ -1,5 +1,6 @@
 //! Implements the API's actions on etcd's data: snapshots, backups, recovery checks and bootstrap.
 
+use anyhow::anyhow;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::EncryptionKeys;
@@ -16,47 +17,48 @@ use super::RealNodeControl;
 use crate::api::control::EtcdDataControl;
 
 impl EtcdDataControl for RealNodeControl {
-    fn snapshot(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
+    fn snapshot(&self) -> BoxFuture<'_, anyhow::Result<SnapshotStream>> {
         async {
             let own = self.local_member_ip_and_peer_url().map(|(_, url)| url);
             let own = own.as_deref();
             EtcdClient::default()
                 .stream_snapshot(&self.known_member_addresses()?, own)
                 .await
+                .map_err(Into::into)
         }
         .boxed()
     }
 
-    fn list_backups(&self) -> BoxFuture<'_, Result<Vec<BackupMetadata>, String>> {
+    fn list_backups(&self) -> BoxFuture<'_, anyhow::Result<Vec<BackupMetadata>>> {
         async {
             BackupDirectory::default()
                 .list_complete_backups()
-                .map_err(|e| e.to_string())
+                .map_err(Into::into)
         }
         .boxed()
     }
 
-    fn open_backup(&self, name: String) -> BoxFuture<'_, Result<Option<SnapshotStream>, String>> {
+    fn open_backup(&self, name: String) -> BoxFuture<'_, anyhow::Result<Option<SnapshotStream>>> {
         async move {
             let read = BackupDirectory::default().open_snapshot_stream(&name).await;
-            read.map_err(|e| e.to_string())
+            read.map_err(Into::into)
         }
         .boxed()
     }
 
-    fn survey_for_recovery(&self) -> BoxFuture<'_, Result<RecoveryPreflight, String>> {
+    fn survey_for_recovery(&self) -> BoxFuture<'_, anyhow::Result<RecoveryPreflight>> {
         self.gather_recovery_preflight().boxed()
     }
 
     fn set_aside_encrypted_secrets(
         &self,
         operation_id: String,
-    ) -> BoxFuture<'_, Result<Vec<EncryptedValue>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Vec<EncryptedValue>>> {
         async move {
             let read = tokio::task::spawn_blocking(move || {
                 EtcdDataDir::default().sample_set_aside_secrets(&operation_id)
             });
-            read.await.map_err(|e| e.to_string())?
+            Ok(read.await??)
         }
         .boxed()
     }
@@ -64,17 +66,17 @@ impl EtcdDataControl for RealNodeControl {
     fn secrets_unreadable_with(
         &self,
         keys: EncryptionKeys,
-    ) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         async move { self.undecryptable_secrets(&keys).await }.boxed()
     }
 
-    fn cancel_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn cancel_bootstrap(&self) -> BoxFuture<'_, anyhow::Result<()>> {
         async {
             match files::probe_local_etcd_data() {
                 Probe::Absent => self
                     .ledger
                     .cancel_bootstrap()
-                    .map_err(|e| machine_node::error::format_error_chain(&e)),
+                    .map_err(|e| anyhow!(machine_node::error::format_error_chain(&e))),
                 // The bootstrap has already created etcd data, or that cannot be determined.
                 _ => Ok(()),
             }
@@ -82,7 +84,7 @@ impl EtcdDataControl for RealNodeControl {
         .boxed()
     }
 
-    fn check_can_bootstrap(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn check_can_bootstrap(&self) -> BoxFuture<'_, anyhow::Result<()>> {
         self.check_bootstrap_allowed().boxed()
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use machine_config::EtcdRunAs;
 use machine_node::etcd::LOOPBACK_ADDRESSES;
 use machine_node::etcd::cluster::{self, EtcdClient, MembersReport};
@@ -59,7 +60,7 @@ impl RealNodeControl {
     /// Checks that etcd runs as a systemd unit here, and that the cluster keeps quorum while it
     /// restarts. The restart does not take the maintenance lock, but no other machine may hold the
     /// lock.
-    pub(super) async fn check_etcd_restart_allowed(&self) -> Result<(), String> {
+    pub(super) async fn check_etcd_restart_allowed(&self) -> anyhow::Result<()> {
         let entry = self.ledger.active_config();
         let unit = entry.is_some_and(|entry| {
             let config = &entry.bundle.config;
@@ -73,10 +74,10 @@ impl RealNodeControl {
                 None => self.check_member_already_down(),
             };
             refusal.map_err(|refusal| {
-                format!("cannot restart {ETCD_UNIT}: {}", refusal.into_message())
+                anyhow!("cannot restart {ETCD_UNIT}: {}", refusal.into_message())
             })
         } else {
-            Err(format!(
+            Err(anyhow!(
                 "cannot restart {ETCD_UNIT}: etcd does not run as a systemd unit on this machine"
             ))
         }
@@ -84,10 +85,10 @@ impl RealNodeControl {
 
     /// Returns the addresses at which to query etcd: this machine, the members stored in the
     /// ledger, and those seen in the last reconcile pass.
-    pub(super) fn known_member_addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
+    pub(super) fn known_member_addresses(&self) -> anyhow::Result<BTreeSet<IpAddr>> {
         let (own, own_url) = self
             .local_member_ip_and_peer_url()
-            .ok_or("this machine is not configured to run an etcd member: send the request to a machine that is")?;
+            .context("this machine is not configured to run an etcd member: send the request to a machine that is")?;
         let mut addresses = BTreeSet::from([own]);
         if let Ok(Some(membership)) = self.ledger.etcd_membership() {
             addresses.extend(cluster::stored_peer_addresses(&membership, &own_url));
@@ -102,7 +103,7 @@ impl RealNodeControl {
 
     // Returns the addresses of the other machines that may run etcd, from the known members, the
     // config and the Kubernetes API.
-    pub(super) async fn other_member_addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
+    pub(super) async fn other_member_addresses(&self) -> anyhow::Result<BTreeSet<IpAddr>> {
         let mut addresses = self.known_member_addresses()?;
         if let Some(entry) = self.ledger.active_config() {
             let config = &entry.bundle.config;
@@ -134,19 +135,19 @@ impl RealNodeControl {
     pub(super) async fn list_members_at(
         &self,
         addresses: BTreeSet<IpAddr>,
-    ) -> Result<Vec<EtcdMember>, String> {
+    ) -> anyhow::Result<Vec<EtcdMember>> {
         match EtcdClient::default().members(&addresses).await {
             Probe::Seen(members) => Ok(members),
-            Probe::Unreadable(why) => Err(format!("no etcd member responds: {why}")),
-            Probe::Absent => {
-                Err("cannot list the etcd members: no etcd member is known".to_owned())
-            }
+            Probe::Unreadable(why) => Err(anyhow!("no etcd member responds: {why}")),
+            Probe::Absent => Err(anyhow!(
+                "cannot list the etcd members: no etcd member is known"
+            )),
         }
     }
 
     /// Queries the status of every etcd member. etcd before 3.6 does not report its database quota,
     /// so the configured value is filled in.
-    pub(super) async fn observe_etcd(&self) -> Result<ObservedEtcdCluster, String> {
+    pub(super) async fn observe_etcd(&self) -> anyhow::Result<ObservedEtcdCluster> {
         let mut etcd = EtcdClient::default()
             .observe_members_alarms_and_lock(&self.known_member_addresses()?)
             .await;
@@ -168,7 +169,7 @@ impl RealNodeControl {
         Ok(etcd)
     }
 
-    pub(super) async fn read_maintenance_lock(&self) -> Result<Option<MaintenanceLock>, String> {
+    pub(super) async fn read_maintenance_lock(&self) -> anyhow::Result<Option<MaintenanceLock>> {
         match EtcdClient::default()
             .query_members_report(&self.known_member_addresses()?)
             .await
@@ -176,11 +177,11 @@ impl RealNodeControl {
         {
             Probe::Seen(seen) => Ok(Some(seen.maintenance_lock)),
             Probe::Absent => Ok(None),
-            Probe::Unreadable(why) => Err(format!("cannot read the maintenance lock: {why}")),
+            Probe::Unreadable(why) => Err(anyhow!("cannot read the maintenance lock: {why}")),
         }
     }
 
-    pub(super) async fn list_members_via_others(&self) -> Result<Vec<EtcdMember>, String> {
+    pub(super) async fn list_members_via_others(&self) -> anyhow::Result<Vec<EtcdMember>> {
         self.list_members_at(self.other_member_addresses().await?)
             .await
     }
@@ -240,7 +241,7 @@ impl RealNodeControl {
     pub(super) async fn remove_member_with_retry(
         &self,
         member: (MemberId, &str),
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let end = Instant::now() + NEW_LEADER_TIMEOUT;
         loop {
             let removed = EtcdClient::default()
@@ -248,7 +249,10 @@ impl RealNodeControl {
                 .await;
             match removed {
                 Err(_) if Instant::now() < end => tokio::time::sleep(ETCD_WAIT_RETRY_DELAY).await,
-                removed => return removed.map_err(|e| machine_node::error::format_error_chain(&e)),
+                removed => {
+                    return removed
+                        .map_err(|e| anyhow!(machine_node::error::format_error_chain(&e)));
+                }
             }
         }
     }
@@ -258,7 +262,7 @@ impl RealNodeControl {
     pub(super) async fn acquire_maintenance_lock(
         &self,
         purpose: LockPurpose,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let requested_ms = now_ms();
         let deadline = Instant::now() + STABILITY_TIMEOUT;
         loop {
@@ -272,13 +276,13 @@ impl RealNodeControl {
                 }
                 // Do not suggest `--force` here: it would cost etcd its quorum.
                 Err(refusal @ DowntimeRefusal::QuorumAtRisk { .. }) => {
-                    return Err(refusal.into_message());
+                    bail!(refusal.into_message());
                 }
                 Err(refusal) => {
-                    return Err(format!(
+                    bail!(
                         "{}; use --force to proceed without waiting for the maintenance lock",
                         refusal.into_message()
-                    ));
+                    );
                 }
             }
         }
@@ -324,16 +328,15 @@ impl RealNodeControl {
         }
     }
 
-    pub(super) async fn gather_recovery_preflight(&self) -> Result<RecoveryPreflight, String> {
+    pub(super) async fn gather_recovery_preflight(&self) -> anyhow::Result<RecoveryPreflight> {
         let mut addresses = self.known_member_addresses()?;
         addresses.extend(self.other_member_addresses().await?);
-        let (_, peer_url) = self
-            .local_member_ip_and_peer_url()
-            .ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
-        let entry = self
-            .ledger
-            .active_config()
-            .ok_or("cannot run the etcd recovery's preflight checks: this machine has no config")?;
+        let (_, peer_url) = self.local_member_ip_and_peer_url().context(
+            "cannot run the etcd recovery's preflight checks: this machine has no config",
+        )?;
+        let entry = self.ledger.active_config().context(
+            "cannot run the etcd recovery's preflight checks: this machine has no config",
+        )?;
         let config = &entry.bundle.config;
         let etcd = EtcdClient::default()
             .observe_members_alarms_and_lock(&addresses)

@@ -1,8 +1,10 @@
 //! Implements the preflight checks for a Kubernetes or etcd minor version upgrade, based on the
 //! last reconcile pass.
 
+use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use machine_node::NodeError;
 use machine_plan::minor_versions::VersionedComponent;
 
 use super::RealNodeControl;
@@ -32,9 +34,9 @@ impl MinorUpgradePreflight for RealNodeControl {
         &self,
         from: u16,
         to: u16,
-    ) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         async move {
-            let entry = self.ledger.active_config().ok_or(
+            let entry = self.ledger.active_config().context(
                 "cannot run the Kubernetes upgrade's preflight checks: this machine has no config",
             )?;
             self.node
@@ -44,18 +46,18 @@ impl MinorUpgradePreflight for RealNodeControl {
         .boxed()
     }
 
-    fn ensure_fresh_backup(&self) -> BoxFuture<'_, Result<Result<bool, String>, String>> {
+    fn ensure_fresh_backup(&self) -> BoxFuture<'_, anyhow::Result<Result<bool, NodeError>>> {
         async {
             let (entry, last) = self
                 .ledger
                 .active_config()
                 .zip(self.board.last_pass())
-                .ok_or("cannot take the pre-upgrade etcd backup: this machine has no config or has not finished a reconcile pass yet")?;
+                .context("cannot take the pre-upgrade etcd backup: this machine has no config or has not finished a reconcile pass yet")?;
             let own = last
                 .observed
                 .etcd
                 .own_member_id(&last.desired.etcd.peer_url);
-            let own = own.ok_or("cannot take the pre-upgrade etcd backup: this machine is not an etcd member yet")?;
+            let own = own.context("cannot take the pre-upgrade etcd backup: this machine is not an etcd member yet")?;
             Ok(self.node.ensure_fresh_backup(&entry, own).await)
         }
         .boxed()

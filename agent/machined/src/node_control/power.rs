@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::ledger::RespondingPeers;
@@ -14,24 +15,24 @@ use super::RealNodeControl;
 use crate::api::control::PowerControl;
 
 impl PowerControl for RealNodeControl {
-    fn acquire_maintenance_lock(&self, purpose: LockPurpose) -> BoxFuture<'_, Result<(), String>> {
+    fn acquire_maintenance_lock(&self, purpose: LockPurpose) -> BoxFuture<'_, anyhow::Result<()>> {
         self.acquire_maintenance_lock(purpose).boxed()
     }
 
-    fn lock_holder(&self) -> BoxFuture<'_, Result<Option<MaintenanceLock>, String>> {
+    fn lock_holder(&self) -> BoxFuture<'_, anyhow::Result<Option<MaintenanceLock>>> {
         self.read_maintenance_lock().boxed()
     }
 
-    fn power_down_now(&self, operation_id: String) -> BoxFuture<'_, Result<(), String>> {
+    fn power_down_now(&self, operation_id: String) -> BoxFuture<'_, anyhow::Result<()>> {
         async move {
             let entry = self
                 .ledger
                 .active_config()
-                .ok_or("cannot reboot or power off: this machine has no config")?;
+                .context("cannot reboot or power off: this machine has no config")?;
             self.node
                 .reboot_or_power_off(&entry, &operation_id)
                 .await
-                .map_err(|e| e.to_string())
+                .map_err(Into::into)
         }
         .boxed()
     }
@@ -40,23 +41,23 @@ impl PowerControl for RealNodeControl {
         &self,
         operation_id: String,
         why: String,
-    ) -> BoxFuture<'_, Result<(), String>> {
+    ) -> BoxFuture<'_, anyhow::Result<()>> {
         async move {
             self.node
                 .cancel_operation(&operation_id, &why)
                 .await
-                .map_err(|e| e.to_string())
+                .map_err(Into::into)
         }
         .boxed()
     }
 
-    fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>> {
+    fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, anyhow::Result<DrainPreview>> {
         async move {
             let entry = self
                 .ledger
                 .active_config()
-                .ok_or("cannot preview the node drain: this machine has no config")?;
-            Node::preview_drain(&entry, max_grace).await
+                .context("cannot preview the node drain: this machine has no config")?;
+            Ok(Node::preview_drain(&entry, max_grace).await?)
         }
         .boxed()
     }

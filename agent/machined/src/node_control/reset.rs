@@ -1,5 +1,6 @@
 //! Implements the API's actions for a reset: inspecting the disks and deleting a Node object.
 
+use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::MachineConfig;
@@ -15,16 +16,17 @@ impl ResetControl for RealNodeControl {
         async move { reset::observe_storage(&config, &self.systemd).await }.boxed()
     }
 
-    fn delete_node(&self, name: String, operation_id: String) -> BoxFuture<'_, Result<(), String>> {
+    fn delete_node(&self, name: String, operation_id: String) -> BoxFuture<'_, anyhow::Result<()>> {
         async move {
             let entry = self
                 .ledger
                 .active_config()
                 .filter(|entry| entry.bundle.config.role().is_control_plane());
-            let entry = entry.ok_or("only a control plane machine can delete a Kubernetes Node")?;
+            let entry =
+                entry.context("only a control plane machine can delete a Kubernetes Node")?;
             let client =
                 KubeApi::default().client(&machine_node::kube::access::cluster_access(&entry))?;
-            reset::node::delete_reset_node(&client, &name, &operation_id).await
+            Ok(reset::node::delete_reset_node(&client, &name, &operation_id).await?)
         }
         .boxed()
     }

@@ -13,7 +13,7 @@ impl RealNodeControl {
     pub(super) async fn undecryptable_secrets(
         &self,
         keys: &EncryptionKeys,
-    ) -> Result<Vec<String>, String> {
+    ) -> anyhow::Result<Vec<String>> {
         let Some(entry) = self.ledger.active_config() else {
             return Ok(Vec::new());
         };
@@ -27,7 +27,8 @@ impl RealNodeControl {
             None if files::probe_local_etcd_data() == Probe::Absent => return Ok(Vec::new()),
             None => (EtcdClient::default(), self.known_member_addresses()?),
         };
-        etcd.undecryptable_secrets(keys, &addresses, &secrets_key_prefix(config))
-            .await
+        Ok(etcd
+            .undecryptable_secrets(keys, &addresses, &secrets_key_prefix(config))
+            .await?)
     }
 }

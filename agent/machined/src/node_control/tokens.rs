@@ -26,7 +26,7 @@ impl RealNodeControl {
         let entry = entry.ok_or_else(|| fail("this machine has no config, so it has no Kubernetes API access to manage bootstrap tokens".to_owned()))?;
         KubeApi::default()
             .client(&machine_node::kube::access::cluster_access(&entry))
-            .map_err(fail)
+            .map_err(|e| fail(e.to_string()))
     }
 }
 

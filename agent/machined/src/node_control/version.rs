@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
@@ -27,7 +28,7 @@ const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// until it finishes or fails.
 pub fn start_release_write(
     systemd: Systemd,
-) -> BoxStream<'static, Result<StagingProgress, String>> {
+) -> BoxStream<'static, anyhow::Result<StagingProgress>> {
     release::clear_staging_progress();
     stream::unfold(Some((systemd, None)), |state| async {
         let (systemd, last) = state?;
@@ -39,7 +40,7 @@ pub fn start_release_write(
                     step: "writing".to_owned(),
                     ..StagingProgress::default()
                 })
-                .map_err(|e| e.to_string()),
+                .map_err(Into::into),
             Some(last) => next_progress(&systemd, &last).await,
         };
         let unfinished = next
@@ -56,7 +57,7 @@ pub fn start_release_write(
 async fn next_progress(
     systemd: &Systemd,
     last: &StagingProgress,
-) -> Result<StagingProgress, String> {
+) -> anyhow::Result<StagingProgress> {
     let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
     loop {
         tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
@@ -64,17 +65,17 @@ async fn next_progress(
         let ended = systemd.has_oneshot_finished(RELEASE_WRITE_UNIT).await;
         let now = release::staging_progress().unwrap_or_else(|| last.clone());
         match () {
-            () if !now.failed.is_empty() => return Err(now.failed),
+            () if !now.failed.is_empty() => bail!(now.failed),
             () if now != *last => return Ok(now),
             () if ended => {
-                return Err(format!(
+                bail!(
                     "{RELEASE_WRITE_UNIT}, which writes the OS release to disk, exited without reporting a result: see machinectl logs {RELEASE_WRITE_UNIT}"
-                ));
+                );
             }
             () if tokio::time::Instant::now() >= deadline => {
-                return Err(format!(
+                bail!(
                     "{RELEASE_WRITE_UNIT} has made no progress writing the OS release for an hour: see machinectl logs {RELEASE_WRITE_UNIT}"
-                ));
+                );
             }
             () => {}
         }
@@ -90,18 +91,18 @@ impl OsUpgradeControl for RealNodeControl {
         async { trial::sample_health(Some(&self.ledger)).await.snapshot }.boxed()
     }
 
-    fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         async {
             release::inactive_slot_config_problems(&self.systemd)
                 .await
-                .map_err(|e| format!("{e:#}"))
+                .map_err(|e| anyhow!("{e:#}"))
         }
         .boxed()
     }
 
     fn write_release(
         &self,
-    ) -> BoxStream<'static, Result<machine_node::upgrade::release::StagingProgress, String>> {
+    ) -> BoxStream<'static, anyhow::Result<machine_node::upgrade::release::StagingProgress>> {
         start_release_write(self.systemd.clone())
     }
 }

@@ -87,7 +87,8 @@ impl LeaderTerm {
                 machine.name.clone(),
                 machines
                     .query_status(machine, !before.steps.is_empty())
-                    .await,
+                    .await
+                    .map_err(|e| e.to_string()),
             )
         }));
         let (listing, reports) = tokio::join!(
@@ -133,7 +134,10 @@ impl LeaderTerm {
                     QUERY_TIMEOUT.as_secs()
                 ))
             };
-            observed.gates = Some(gates.unwrap_or_else(|_| timed_out()));
+            observed.gates = Some(gates.map_or_else(
+                |_| timed_out(),
+                |checked| checked.map_err(|e| e.to_string()),
+            ));
             next = plan_rollout_pass(before, &observed);
         }
         next.rollout.looked_ms = now_ms();
@@ -184,7 +188,10 @@ impl LeaderTerm {
                     .boxed(),
                 RolloutEffect::Cancel { operation_id, .. } => machines
                     .cancel_operation(machine, operation_id.clone())
-                    .map(|done| done.err().map(RequestOutcome::TransientFailure))
+                    .map(|done| {
+                        done.err()
+                            .map(|e| RequestOutcome::TransientFailure(e.to_string()))
+                    })
                     .boxed(),
             };
             requests.push(request.map(|outcome| Some((machine.name.clone(), outcome?))));

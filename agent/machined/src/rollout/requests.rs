@@ -59,7 +59,9 @@ impl RolloutController {
                 "only control planes manage rollouts: send the request to a control plane",
             )
         })?;
-        let client = self.client(&entry).map_err(Status::unavailable)?;
+        let client = self
+            .client(&entry)
+            .map_err(|e| Status::unavailable(e.to_string()))?;
         Ok((entry, client))
     }
 
@@ -102,7 +104,7 @@ impl RolloutController {
                 .rollout
                 .clone()
                 .apply_command(command, by)
-                .map_err(Status::failed_precondition)?;
+                .map_err(|e| Status::failed_precondition(e.to_string()))?;
             match record::update_unverified_record(&client, &rollout, &stored).await {
                 Err(RecordError::Changed) => {}
                 written => return written.map(|()| self.publish(rollout)).map_err(to_status),
@@ -292,10 +294,11 @@ async fn run_preflight_checks(
     head: Option<&UpgradeWish>,
     before: Option<&Rollout>,
 ) -> Result<(Option<Rollout>, Vec<String>), Status> {
-    let machines = RolloutClient::new(entry).map_err(Status::failed_precondition)?;
+    let machines =
+        RolloutClient::new(entry).map_err(|e| Status::failed_precondition(e.to_string()))?;
     let listing = cluster::list_machines(client, machines.list_dedicated_etcd_machines(&[]).await)
         .await
-        .map_err(Status::unavailable)?;
+        .map_err(|e| Status::unavailable(e.to_string()))?;
     let release = head.map(|head| (head, request.version));
     let reports = listing.machines.iter().map(async |one| {
         (
@@ -319,7 +322,12 @@ async fn run_preflight_checks(
             gate.likely_mistake()
                 .map(|why| format!("--wait-for '{gate}': {why}")),
         );
-        refused.extend(cluster::gate_closed_reason(client, gate).await.err());
+        refused.extend(
+            cluster::gate_closed_reason(client, gate)
+                .await
+                .err()
+                .map(|e| e.to_string()),
+        );
     }
     Ok(
         match Rollout::create_after_preflight(

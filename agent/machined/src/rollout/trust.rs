@@ -44,7 +44,7 @@ impl RecordVerifier {
         entry: &Arc<ConfigEntry>,
         client: &KubeClient,
         stored: Option<&StoredRollout>,
-    ) -> Result<bool, String> {
+    ) -> anyhow::Result<bool> {
         let open = stored.filter(|stored| stored.rollout.needs_leader());
         if self
             .check
@@ -66,7 +66,7 @@ impl RecordVerifier {
 
 /// Whether any control plane runs an agent that does not seal rollout records. The addresses come
 /// from the Node objects, because the record is not trusted.
-async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> Result<bool, String> {
+async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> anyhow::Result<bool> {
     let (machines, listing) = (
         RolloutClient::new(entry)?,
         cluster::list_machines(client, Vec::new()).await?,
@@ -80,7 +80,10 @@ async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> Resul
                 SEALED_ROLLOUTS_FEATURE,
             )
         });
-    Ok(join_all(responses).await.contains(&Ok(false)))
+    Ok(join_all(responses)
+        .await
+        .iter()
+        .any(|supported| matches!(supported, Ok(false))))
 }
 
 /// Marks an untrusted rollout as held, with an explanation, for status output.

@@ -31,15 +31,12 @@ use machine_plan::observed::Probe;
 use tonic::Code;
 
 use crate::NodeError;
-use crate::host::journal::truncate_to_line;
+use crate::etcd::EtcdError;
 use crate::kube::host_and_port;
 use crate::ledger::Ledger;
 use backup::parse_backup_record;
 use change::MemberChangeLock;
-use connection::{
-    RequestErrorMessage, describe_error, describe_member_error, is_already_voter_error,
-    with_timeout,
-};
+use connection::{is_already_voter_error, with_timeout};
 use maintenance_lock::parse_lock;
 pub use peers::MembersToQuery;
 pub use report::MembersReport;
@@ -170,7 +167,7 @@ impl EtcdClient {
                     loopback_only: false,
                 }
             }
-            Err(why) => MembersReport::unreachable(&why),
+            Err(why) => MembersReport::unreachable(&why.to_string()),
         }
     }
 
@@ -195,23 +192,26 @@ impl EtcdClient {
             mut client,
             mut members,
             ..
-        } = self.connect_to_voter(addresses).await.map_err(fail)?;
+        } = self
+            .connect_to_voter(addresses)
+            .await
+            .map_err(|e| fail(e.to_string()))?;
         let has_peer_url =
             |member: &&EtcdMember| member.peer_urls.iter().any(|url| url == peer_url);
         if !members.iter().any(|member| has_peer_url(&member)) {
             let change = MemberChangeLock::acquire(&mut client, peer_url)
                 .await
-                .map_err(fail)?;
+                .map_err(|e| fail(e.to_string()))?;
             let mut add = async || {
                 let options = MemberAddOptions::new().with_is_learner();
                 let urls = vec![peer_url.to_owned()];
                 let added = with_timeout(client.member_add(urls, Some(options))).await;
-                added.map_err(describe_error)
+                added.map_err(EtcdError::from)
             };
             let mut added = add().await;
             if added
                 .as_ref()
-                .is_err_and(|why| why.contains(ERR_MEMBER_ID_REMOVED))
+                .is_err_and(|why| why.to_string().contains(ERR_MEMBER_ID_REMOVED))
             {
                 tokio::time::sleep(MEMBER_ID_RETRY_DELAY).await;
                 added = add().await;
@@ -221,12 +221,12 @@ impl EtcdClient {
                 Ok(added) => members = convert_members(added.member_list()),
                 // Another machine added a learner first. The next reconcile pass reports which one
                 // this machine waits for.
-                Err(why) if why.contains(ERR_TOO_MANY_LEARNERS) => return Ok(()),
-                Err(why) if why.contains(ERR_UNHEALTHY_CLUSTER) => {
+                Err(why) if why.to_string().contains(ERR_TOO_MANY_LEARNERS) => return Ok(()),
+                Err(why) if why.to_string().contains(ERR_UNHEALTHY_CLUSTER) => {
                     let when = "etcd accepts a new member only after all voters have been connected for 5 s";
                     return Err(fail(format!("{when}: {why}")));
                 }
-                Err(why) => return Err(fail(why)),
+                Err(why) => return Err(fail(why.to_string())),
             }
         }
         let own = members.iter().find(has_peer_url);
@@ -250,20 +250,23 @@ impl EtcdClient {
             mut client,
             members,
             ..
-        } = self.connect_to_voter(addresses).await.map_err(fail)?;
+        } = self
+            .connect_to_voter(addresses)
+            .await
+            .map_err(|e| fail(e.to_string()))?;
         if members.iter().any(|m| m.id == id && !m.learner) {
             return Ok(());
         }
         let change = MemberChangeLock::acquire(&mut client, &id.to_string()).await;
-        let change = change.map_err(fail)?;
+        let change = change.map_err(|e| fail(e.to_string()))?;
         let promoted = with_timeout(client.member_promote(id.0))
             .await
-            .map_err(describe_error);
+            .map_err(EtcdError::from);
         change.release(&mut client).await;
         match promoted {
             // Another machine promoted the learner first.
-            Err(why) if is_already_voter_error(&why) => Ok(()),
-            promoted => promoted.map(drop).map_err(fail),
+            Err(why) if is_already_voter_error(&why.to_string()) => Ok(()),
+            promoted => promoted.map(drop).map_err(|e| fail(e.to_string())),
         }
     }
 
@@ -287,7 +290,10 @@ impl EtcdClient {
             mut client,
             members,
             ..
-        } = self.connect_to_voter(addresses).await.map_err(fail)?;
+        } = self
+            .connect_to_voter(addresses)
+            .await
+            .map_err(|e| fail(e.to_string()))?;
         match members.iter().find(|m| m.id == id) {
             None => Err(fail("the member is not in the cluster".to_owned())),
             Some(own) if own.peer_urls == [peer_url] => Ok(()),
@@ -295,7 +301,7 @@ impl EtcdClient {
             Some(_) => {
                 let updated =
                     with_timeout(client.member_update(id.0, [peer_url.to_owned()])).await;
-                updated.map(drop).map_err(|e| fail(describe_error(e)))
+                updated.map(drop).map_err(|e| fail(EtcdError::from(e).to_string()))
             }
         }
     }
@@ -312,7 +318,10 @@ impl EtcdClient {
             mut client,
             members,
             ..
-        } = self.connect_to_voter(addresses).await.map_err(fail)?;
+        } = self
+            .connect_to_voter(addresses)
+            .await
+            .map_err(|e| fail(e.to_string()))?;
         if !members.iter().any(|m| m.id == id) {
             return Ok(());
         }
@@ -320,7 +329,9 @@ impl EtcdClient {
             Err(etcd_client::Error::GRpcStatus(status)) if status.code() == Code::NotFound => {
                 Ok(())
             }
-            removed => removed.map(drop).map_err(|e| fail(describe_error(e))),
+            removed => removed
+                .map(drop)
+                .map_err(|e| fail(EtcdError::from(e).to_string())),
         }
     }
 
@@ -356,10 +367,7 @@ impl EtcdClient {
     // Connects to the first member that completes a linearizable read and then lists the members.
     // The read proves quorum: a member list alone may be stale if it comes from a learner or a
     // partitioned member.
-    async fn connect_to_voter(
-        &self,
-        addresses: &BTreeSet<IpAddr>,
-    ) -> Result<Voter, RequestErrorMessage> {
+    async fn connect_to_voter(&self, addresses: &BTreeSet<IpAddr>) -> Result<Voter, EtcdError> {
         let requests = addresses.iter().map(|ip| async move {
             let mut client = self.connect(*ip).await?;
             let response = async {
@@ -373,13 +381,13 @@ impl EtcdClient {
                 let keys = read?;
                 Ok::<_, etcd_client::Error>((keys, with_timeout(client.member_list()).await?))
             };
-            let (keys, list) = response.await.map_err(|e| describe_member_error(*ip, e))?;
+            let (keys, list) = response.await.map_err(|e| EtcdError::at_member(*ip, e))?;
             let (lock, backup) = (parse_lock(keys.kvs()), parse_backup_record(keys.kvs()));
-            Ok::<_, RequestErrorMessage>(Voter::new(*ip, &list, lock, backup, client))
+            Ok::<_, EtcdError>(Voter::new(*ip, &list, lock, backup, client))
         });
         let mut requests: FuturesUnordered<_> = requests.collect();
         if requests.is_empty() {
-            return Err("no other etcd member is known".to_owned());
+            return Err(EtcdError::NoKnownMember);
         }
         let mut errors = Vec::new();
         while let Some(response) = requests.next().await {
@@ -388,7 +396,7 @@ impl EtcdClient {
                 Err(why) => errors.push(why),
             }
         }
-        Err(truncate_to_line(&errors.join("; "), 300))
+        Err(EtcdError::AllMembersFailed(errors))
     }
 }
 

@@ -10,7 +10,8 @@ use machine_plan::etcd_operation::RecoverySource;
 use machine_plan::observed::{EtcdRestoreProgress, Probe};
 use machine_plan::render::ETCD_DATA_DIR;
 use machine_plan::snapshot::{
-    EncryptedValue, SnapshotMinorVersions, read_snapshot_minor_versions, sample_encrypted_values,
+    EncryptedValue, SnapshotError, SnapshotMinorVersions, read_snapshot_minor_versions,
+    sample_encrypted_values,
 };
 use rustix::fs::{FlockOperation, flock};
 
@@ -93,7 +94,7 @@ impl EtcdDataDir {
     pub fn sample_set_aside_secrets(
         &self,
         operation_id: &str,
-    ) -> Result<Vec<EncryptedValue>, String> {
+    ) -> Result<Vec<EncryptedValue>, SnapshotError> {
         sample_encrypted_values(reader(&database_in(&self.set_aside_dir(operation_id)))?)
     }
 
@@ -104,7 +105,7 @@ impl EtcdDataDir {
     }
 
     /// Reads which versions wrote the database. This blocks while it scans the whole file.
-    pub fn read_database_versions(&self) -> Result<SnapshotMinorVersions, String> {
+    pub fn read_database_versions(&self) -> Result<SnapshotMinorVersions, SnapshotError> {
         read_snapshot_minor_versions(reader(&self.current_database())?)
     }
 
@@ -229,10 +230,14 @@ fn database_in(member: &Path) -> PathBuf {
     member.join("snap").join("db")
 }
 
-fn reader(path: &Path) -> Result<impl Fn(u64, usize) -> std::io::Result<Vec<u8>> + use<>, String> {
+fn reader(
+    path: &Path,
+) -> Result<impl Fn(u64, usize) -> std::io::Result<Vec<u8>> + use<>, SnapshotError> {
     let file = std::fs::File::open(path);
-    let file =
-        file.map_err(|e| format!("cannot read the etcd database {}: {e}", path.display()))?;
+    let file = file.map_err(|error| SnapshotError::Open {
+        path: path.to_owned(),
+        error,
+    })?;
     Ok(move |offset, length| {
         let mut part = vec![0; length];
         file.read_exact_at(&mut part, offset)?;

@@ -10,36 +10,47 @@ use crate::host::systemd::Systemd;
 /// return to service and release the maintenance lock.
 const LOGIND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// logind did not accept a request to reboot or power off.
+#[derive(Debug, thiserror::Error)]
+pub enum LogindError {
+    #[error("cannot reach logind: {error}")]
+    Unreachable { error: zbus::Error },
+    #[error("cannot {operation} this machine: {error}")]
+    Refused {
+        operation: &'static str,
+        error: zbus::Error,
+    },
+    #[error("cannot {operation} this machine: logind did not respond within {} s", LOGIND_TIMEOUT.as_secs())]
+    Timeout { operation: &'static str },
+}
+
 /// Asks logind to reboot the machine.
-pub async fn reboot(systemd: &Systemd) -> Result<(), String> {
+pub async fn reboot(systemd: &Systemd) -> Result<(), LogindError> {
     let manager = manager(systemd).await?;
     let response = tokio::time::timeout(LOGIND_TIMEOUT, manager.reboot(false)).await;
     flatten_logind_result("reboot", response)
 }
 
 /// Asks logind to power the machine off.
-pub async fn power_off(systemd: &Systemd) -> Result<(), String> {
+pub async fn power_off(systemd: &Systemd) -> Result<(), LogindError> {
     let manager = manager(systemd).await?;
     let response = tokio::time::timeout(LOGIND_TIMEOUT, manager.power_off(false)).await;
     flatten_logind_result("power off", response)
 }
 
-async fn manager(systemd: &Systemd) -> Result<ManagerProxy<'static>, String> {
+async fn manager(systemd: &Systemd) -> Result<ManagerProxy<'static>, LogindError> {
     let manager = async { ManagerProxy::new(&systemd.connection().await?).await };
     manager
         .await
-        .map_err(|e| format!("cannot reach logind: {e}"))
+        .map_err(|error| LogindError::Unreachable { error })
 }
 
 fn flatten_logind_result(
-    operation: &str,
+    operation: &'static str,
     response: Result<Result<(), zbus::Error>, tokio::time::error::Elapsed>,
-) -> Result<(), String> {
+) -> Result<(), LogindError> {
     match response {
-        Ok(result) => result.map_err(|e| format!("cannot {operation} this machine: {e}")),
-        Err(_) => Err(format!(
-            "cannot {operation} this machine: logind did not respond within {} s",
-            LOGIND_TIMEOUT.as_secs()
-        )),
+        Ok(result) => result.map_err(|error| LogindError::Refused { operation, error }),
+        Err(_) => Err(LogindError::Timeout { operation }),
     }
 }

@@ -112,7 +112,7 @@ impl KubeApi {
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
         let fail = kube_error("read", &applied_record::secret_reference());
-        let client = self.client(access).map_err(&fail)?;
+        let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let record = AppliedRecord::read(&client).await;
         let record = record.map_err(|e| fail(e.to_string()))?;
         let newer = record.is_newer_than(release);
@@ -153,7 +153,7 @@ impl KubeApi {
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
         let fail = kube_error("change", &applied_record::secret_reference());
-        let client = self.client(access).map_err(&fail)?;
+        let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let done = applied_record::update_record(&client, changes, release).await;
         done.map_err(|e| fail(e.to_string()))
     }
@@ -194,7 +194,7 @@ impl KubeApi {
         let mut resources = DiscoveryCache::default();
         for (object, dropped) in objects {
             let fail = kube_error("remove", object);
-            let client = self.client(access).map_err(&fail)?;
+            let client = self.client(access).map_err(|e| fail(e.to_string()))?;
             let path = match resources.object_path(&client, object).await {
                 // The CRD was deleted, and the object with it.
                 Err(KubeError::UnknownKind { .. }) if dropped.is_some() => continue,

@@ -13,7 +13,7 @@ use machine_pki::Secret;
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -57,10 +57,11 @@ impl ApiServerConnector {
         port: u16,
         ca_pem: &str,
         identity: Option<&ClientIdentity>,
-    ) -> Result<Self, String> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-            format!("the API server host {host} is not a valid DNS name or IP address")
-        })?;
+    ) -> Result<Self, TlsConfigError> {
+        let name =
+            ServerName::try_from(host.to_owned()).map_err(|_| TlsConfigError::InvalidHost {
+                host: host.to_owned(),
+            })?;
         let config = client_tls_config(ca_pem, identity)?;
         Ok(Self {
             host: host.to_owned(),
@@ -114,16 +115,15 @@ impl ApiServerConnector {
 pub fn client_tls_config(
     ca_pem: &str,
     identity: Option<&ClientIdentity>,
-) -> Result<ClientConfig, String> {
+) -> Result<ClientConfig, TlsConfigError> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-        let root = root.map_err(|e| format!("cannot parse the CA certificate: {e}"))?;
+        let root = root.map_err(|error| TlsConfigError::MalformedCa { error })?;
         let added = roots.add(root);
-        added.map_err(|e| format!("invalid CA certificate: {e}"))?;
+        added.map_err(|error| TlsConfigError::InvalidCa { error })?;
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|e| e.to_string())?
+        .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots);
     let Some(identity) = identity else {
         return Ok(builder.with_no_client_auth());
@@ -131,12 +131,12 @@ pub fn client_tls_config(
     let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes());
     let chain: Vec<_> = chain
         .collect::<Result<_, _>>()
-        .map_err(|e| format!("cannot parse the client certificate: {e}"))?;
+        .map_err(|error| TlsConfigError::MalformedCertificate { error })?;
     let key = PrivateKeyDer::from_pem_slice(identity.key.expose().as_bytes())
-        .map_err(|e| format!("cannot parse the TLS client certificate's private key: {e}"))?;
+        .map_err(|error| TlsConfigError::MalformedKey { error })?;
     builder
         .with_client_auth_cert(chain, key)
-        .map_err(|e| format!("cannot use the client certificate with its key: {e}"))
+        .map_err(|error| TlsConfigError::UnusableKeyPair { error })
 }
 
 // A server that loses power does not close its connections, so without keepalives a watch would
@@ -159,4 +159,23 @@ pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     }
     let host = url.host()?.trim_start_matches('[').trim_end_matches(']');
     Some((host.to_owned(), url.port_u16().unwrap_or(443)))
+}
+
+/// A TLS client cannot be set up from the given host name, certificates and key.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsConfigError {
+    #[error("the API server host {host} is not a valid DNS name or IP address")]
+    InvalidHost { host: String },
+    #[error("cannot parse the CA certificate: {error}")]
+    MalformedCa { error: pem::Error },
+    #[error("invalid CA certificate: {error}")]
+    InvalidCa { error: rustls::Error },
+    #[error(transparent)]
+    ProtocolVersion(#[from] rustls::Error),
+    #[error("cannot parse the client certificate: {error}")]
+    MalformedCertificate { error: pem::Error },
+    #[error("cannot parse the TLS client certificate's private key: {error}")]
+    MalformedKey { error: pem::Error },
+    #[error("cannot use the client certificate with its key: {error}")]
+    UnusableKeyPair { error: rustls::Error },
 }

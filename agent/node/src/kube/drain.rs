@@ -25,16 +25,23 @@ const EVICTION_RETRY: Duration = Duration::from_secs(1);
 /// The timeout for one drain pass.
 const PASS_TIMEOUT: Duration = Duration::from_secs(60);
 
-const ONLY_NODE: &str = "the cluster has no other node that could run the pods";
+/// The reason why draining a node is pointless or impossible.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum UndrainableNode {
+    #[error("node {name} does not exist in the cluster")]
+    NotFound { name: String },
+    #[error("the cluster has no other node that could run the pods")]
+    OnlyNode,
+}
 
 /// Uncordons the node and removes the annotation that [`drain`] added.
-pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<(), NodeError> {
+pub async fn uncordon(client: Result<KubeClient, KubeError>, name: &str) -> Result<(), NodeError> {
     let fail = |why: String| NodeError::Kube {
         operation: "uncordon",
         object: format!("node {name}"),
         why,
     };
-    let client = client.map_err(fail)?;
+    let client = client.map_err(|e| fail(e.to_string()))?;
     let patch = json!({
         "metadata": { "annotations": { CORDON_ANNOTATION: null } },
         "spec": { "unschedulable": null },
@@ -47,7 +54,7 @@ pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<
 
 /// Cordons the node and evicts its pods. Returns when the drain has ended.
 pub async fn drain(
-    client: Result<KubeClient, String>,
+    client: Result<KubeClient, KubeError>,
     name: &str,
     limits: DrainLimits,
     report: &(impl Fn(String) + Sync),
@@ -67,17 +74,15 @@ pub async fn preview(
     client: &KubeClient,
     name: &str,
     max_grace: Duration,
-) -> Result<DrainPreview, String> {
-    let nodes = list_nodes(client).await.map_err(|e| e.to_string())?;
+) -> Result<DrainPreview, KubeError> {
+    let nodes = list_nodes(client).await?;
     if let Err(reason) = drainable(&nodes, name) {
         return Ok(DrainPreview {
             pods: Vec::new(),
             warnings: vec![format!("the node would not be drained: {reason}")],
         });
     }
-    let pods = pods::list_on_node(client, name)
-        .await
-        .map_err(|e| e.to_string())?;
+    let pods = pods::list_on_node(client, name).await?;
     let pods: Vec<_> = pods.iter().map(pods::DrainPod::to_planner_pod).collect();
     let evicted = pods.iter().filter(|pod| pod.should_evict());
     Ok(DrainPreview {
@@ -133,7 +138,7 @@ impl DrainSession {
     /// Requests each pending eviction once, updates `status`, and reports new events.
     pub async fn run_pass(
         &mut self,
-        client: &Result<KubeClient, String>,
+        client: &Result<KubeClient, KubeError>,
         name: &str,
         report: &(impl Fn(String) + Sync),
     ) {
@@ -143,11 +148,7 @@ impl DrainSession {
             .hard_drain_timeout()
             .map_or(PASS_TIMEOUT, |limit| limit.min(PASS_TIMEOUT));
         let result = tokio::time::timeout(timeout, self.evict(client, name)).await;
-        let unanswered = |_| {
-            Err(Interrupted::ApiError(
-                "the API server did not respond".to_owned(),
-            ))
-        };
+        let unanswered = |_| Err(Interrupted::ApiError(KubeError::NoResponse.to_string()));
         let now = self.started_at.elapsed();
         self.status = match result.unwrap_or_else(unanswered) {
             Ok(()) => self.drainer.finish_pass(Ok(()), started, now),
@@ -159,12 +160,12 @@ impl DrainSession {
 
     async fn evict(
         &mut self,
-        client: &Result<KubeClient, String>,
+        client: &Result<KubeClient, KubeError>,
         name: &str,
     ) -> Result<(), Interrupted> {
         let client = client
             .as_ref()
-            .map_err(|error| Interrupted::ApiError(error.clone()))?;
+            .map_err(|error| Interrupted::ApiError(error.to_string()))?;
         let version = match &self.version {
             Some(version) => version,
             None => {
@@ -200,11 +201,13 @@ async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, KubeError> {
 }
 
 /// Returns this machine's node, or the reason why it is not drained.
-fn drainable<'a>(nodes: &'a [NodeObject], name: &str) -> Result<&'a NodeObject, String> {
+fn drainable<'a>(nodes: &'a [NodeObject], name: &str) -> Result<&'a NodeObject, UndrainableNode> {
     match nodes.iter().find(|node| node.metadata.name == name) {
-        None => Err(format!("node {name} does not exist in the cluster")),
+        None => Err(UndrainableNode::NotFound {
+            name: name.to_owned(),
+        }),
         // Any other node counts, even one that takes no pods now: disruption budgets matter most in that case.
-        Some(_) if nodes.len() == 1 => Err(ONLY_NODE.to_owned()),
+        Some(_) if nodes.len() == 1 => Err(UndrainableNode::OnlyNode),
         Some(node) => Ok(node),
     }
 }
@@ -217,10 +220,10 @@ async fn cordon(
     let nodes = list_nodes(client).await?;
     let node = drainable(&nodes, name).map_err(|reason| {
         // A rollout does not restart a machine whose Node object is missing.
-        if on_api_error == OnApiError::Hold && reason != ONLY_NODE {
-            Interrupted::ApiError(reason)
+        if on_api_error == OnApiError::Hold && reason != UndrainableNode::OnlyNode {
+            Interrupted::ApiError(reason.to_string())
         } else {
-            Interrupted::NothingToDrain(reason)
+            Interrupted::NothingToDrain(reason.to_string())
         }
     })?;
     if node.spec.unschedulable {

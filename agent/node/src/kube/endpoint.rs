@@ -24,6 +24,15 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the endpoint is probed after a failed probe.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Another host responds at a configured virtual IP.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another host already uses cluster.virtualIP ({virtual_ip}) and would lose its connections; choose an unused address"
+)]
+pub struct VirtualIpInUse {
+    virtual_ip: std::net::IpAddr,
+}
+
 /// Whether an API server with a certificate from this cluster's CA responds at the endpoint. Any
 /// HTTP response counts, including an error status. A server of another cluster does not count.
 pub async fn is_cluster_reachable(config: &MachineConfig, secrets: &ClusterSecrets) -> bool {
@@ -126,7 +135,7 @@ fn lock(probe: &Mutex<EndpointProbeState>) -> MutexGuard<'_, EndpointProbeState>
 
 /// Checks that no other host uses a virtual IP from the config. Before the cluster is bootstrapped,
 /// nothing may respond at these addresses.
-pub async fn check_virtual_ips_unused(config: &MachineConfig) -> Result<(), String> {
+pub async fn check_virtual_ips_unused(config: &MachineConfig) -> Result<(), VirtualIpInUse> {
     for virtual_ip in config.virtual_ips() {
         let probe = tokio::time::timeout(
             CONFLICT_PROBE_TIMEOUT,
@@ -139,9 +148,7 @@ pub async fn check_virtual_ips_unused(config: &MachineConfig) -> Result<(), Stri
             Err(_) => false,
         };
         if in_use {
-            return Err(format!(
-                "another host already uses cluster.virtualIP ({virtual_ip}) and would lose its connections; choose an unused address"
-            ));
+            return Err(VirtualIpInUse { virtual_ip });
         }
     }
     Ok(())

@@ -2,6 +2,9 @@
 
 use std::io;
 
+use super::connector::TlsConfigError;
+use super::kubeconfig::KubeconfigError;
+
 /// A failed Kubernetes API request. The message shows only the innermost cause, because the outer
 /// layers add nothing but "error trying to connect".
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +37,27 @@ pub enum KubeError {
     /// The request could not be built, or the response could not be parsed.
     #[error("cannot parse the API server's response: {0}")]
     Unreadable(String),
+    /// The kubelet's kubeconfig refers to a certificate that has not been issued yet.
+    #[error("kubelet has not yet received its client certificate from the cluster")]
+    NoKubeletCertificate,
+    /// The kubeconfig file could not be read.
+    #[error("cannot read the kubeconfig {path}: {error}")]
+    ReadKubeconfig { path: String, error: io::Error },
+    /// The kubeconfig is malformed or incomplete.
+    #[error("{path}: {error}")]
+    InvalidKubeconfig {
+        path: String,
+        error: KubeconfigError,
+    },
+    /// The kubeconfig's server URL could not be parsed.
+    #[error("invalid kubeconfig {path}: the server URL is not of the form https://HOST:PORT")]
+    InvalidServerUrl { path: String },
+    /// The kubeconfig's host name, certificates or key are unusable.
+    #[error("{path}: {error}")]
+    InvalidTlsConfig { path: String, error: TlsConfigError },
+    /// A sequence of requests exceeded its overall deadline.
+    #[error("the API server did not respond")]
+    NoResponse,
 }
 
 impl KubeError {

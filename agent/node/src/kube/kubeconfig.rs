@@ -1,13 +1,14 @@
 //! Parses the two kinds of kubeconfig on a machine: the agent's, which embeds its credentials, and
 //! kubelet's, which refers to a file with the certificate and key.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
 use machine_pki::Secret;
 use machine_plan::yaml;
 use serde_json::Value;
 
+use super::KubeError;
 use super::connector::ClientIdentity;
 
 /// The server, CA and client credentials of a kubeconfig's current context.
@@ -19,32 +20,57 @@ pub struct Kubeconfig {
     pub identity: ClientIdentity,
 }
 
+/// The reason why the content of a kubeconfig cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum KubeconfigError {
+    #[error("the file is not a valid kubeconfig")]
+    Malformed,
+    #[error("the kubeconfig has no current context")]
+    NoCurrentContext,
+    #[error("the kubeconfig has no {kind} for its current context")]
+    IncompleteContext { kind: String },
+    #[error("the kubeconfig's cluster has no server")]
+    NoServer,
+    #[error("{field}-data is not base64-encoded text")]
+    InvalidBase64 { field: String },
+    #[error("the kubeconfig has no {field}")]
+    MissingField { field: String },
+    #[error("cannot read {}: {error}", .file.display())]
+    ReadFile {
+        file: PathBuf,
+        error: std::io::Error,
+    },
+}
+
 /// Parses a kubeconfig and reads the files that it refers to. Errors contain paths but never file
 /// contents.
-pub fn parse_kubeconfig(path: &str, text: &Secret) -> Result<Kubeconfig, String> {
-    let invalid = |why: &str| format!("{path}: {why}");
+pub fn parse_kubeconfig(path: &str, text: &Secret) -> Result<Kubeconfig, KubeError> {
+    let invalid = |error| KubeError::InvalidKubeconfig {
+        path: path.to_owned(),
+        error,
+    };
     let config = yaml::parse_single_document(text.expose())
-        .map_err(|_| invalid("the file is not a valid kubeconfig"))?;
+        .map_err(|_| invalid(KubeconfigError::Malformed))?;
     let current = config["current-context"].as_str().unwrap_or_default();
     let context = find_by_name(&config["contexts"], current).map(|entry| &entry["context"]);
-    let context = context.ok_or_else(|| invalid("the kubeconfig has no current context"))?;
+    let context = context.ok_or_else(|| invalid(KubeconfigError::NoCurrentContext))?;
     let find = |list: &str, kind: &str| {
         let name = context[kind].as_str().unwrap_or_default();
         let entry = find_by_name(&config[list], name).map(|entry| &entry[kind]);
         entry.ok_or_else(|| {
-            invalid(&format!(
-                "the kubeconfig has no {kind} for its current context"
-            ))
+            invalid(KubeconfigError::IncompleteContext {
+                kind: kind.to_owned(),
+            })
         })
     };
     let (cluster, user) = (find("clusters", "cluster")?, find("users", "user")?);
     let server = cluster["server"].as_str();
     // Relative paths are resolved against the kubeconfig's directory.
     let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
-    let pem = |of: &Value, field: &str| read_pem(folder, of, field).map_err(|why| invalid(&why));
+    let pem = |of: &Value, field: &str| read_pem(folder, of, field).map_err(invalid);
     Ok(Kubeconfig {
         server: server
-            .ok_or_else(|| invalid("the kubeconfig's cluster has no server"))?
+            .ok_or_else(|| invalid(KubeconfigError::NoServer))?
             .to_owned(),
         ca_pem: pem(cluster, "certificate-authority")?.expose().to_owned(),
         identity: ClientIdentity {
@@ -59,19 +85,23 @@ fn find_by_name<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
     entries.find(|entry| entry["name"].as_str() == Some(name))
 }
 
-fn read_pem(folder: &Path, entry: &Value, field: &str) -> Result<Secret, String> {
+fn read_pem(folder: &Path, entry: &Value, field: &str) -> Result<Secret, KubeconfigError> {
     if let Some(data) = entry[format!("{field}-data")].as_str() {
         let bytes = BASE64.decode(data.as_bytes()).ok();
         let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-        let text = text.ok_or_else(|| format!("{field}-data is not base64-encoded text"))?;
+        let text = text.ok_or_else(|| KubeconfigError::InvalidBase64 {
+            field: field.to_owned(),
+        })?;
         return Ok(Secret::new(text));
     }
     let file = entry[field]
         .as_str()
-        .ok_or_else(|| format!("the kubeconfig has no {field}"))?;
+        .ok_or_else(|| KubeconfigError::MissingField {
+            field: field.to_owned(),
+        })?;
     let file = folder.join(file);
     let text = std::fs::read_to_string(&file)
-        .map_err(|e| format!("cannot read {}: {e}", file.display()))?;
+        .map_err(|error| KubeconfigError::ReadFile { file, error })?;
     Ok(Secret::new(text))
 }
 
@@ -89,7 +119,7 @@ mod tests {
     fn read_error(path: &str, text: &str) -> String {
         match parse_kubeconfig(path, &Secret::new(text.to_owned())) {
             Ok(_) => panic!("the kubeconfig was accepted: {text}"),
-            Err(why) => why,
+            Err(why) => why.to_string(),
         }
     }
 

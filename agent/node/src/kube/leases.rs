@@ -12,13 +12,26 @@ pub const LEASES_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-syst
 /// How long a lease stays valid without renewal, in seconds. The controllers use the same value.
 pub const LEASE_DURATION_SECONDS: u64 = 15;
 
+/// A leader election lease could not be acquired.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaseError {
+    #[error(transparent)]
+    Api(#[from] KubeError),
+    #[error("lease {name} is held by {holder}")]
+    Held { name: String, holder: String },
+}
+
 /// Acquires an unheld lease for this machine's agent. It does not wait for another holder's lease
 /// to expire.
 ///
 /// # Errors
 ///
 /// Fails if the lease has another holder, or if the API request fails.
-pub async fn acquire_lease(client: &KubeClient, name: &str, hostname: &str) -> Result<(), String> {
+pub async fn acquire_lease(
+    client: &KubeClient,
+    name: &str,
+    hostname: &str,
+) -> Result<(), LeaseError> {
     let path = format!("{LEASES_PATH}/{name}");
     let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ");
     let now = now.to_string();
@@ -33,11 +46,9 @@ pub async fn acquire_lease(client: &KubeClient, name: &str, hostname: &str) -> R
         Err(KubeError::Refused { code: 404, .. }) => {
             let lease =
                 json!({ "metadata": { "name": name, "namespace": NAMESPACE }, "spec": spec });
-            return create_lease(client, &lease)
-                .await
-                .map_err(|e| e.to_string());
+            return create_lease(client, &lease).await.map_err(LeaseError::from);
         }
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
     let holder = lease
         .pointer("/spec/holderIdentity")
@@ -45,12 +56,15 @@ pub async fn acquire_lease(client: &KubeClient, name: &str, hostname: &str) -> R
     // The agent may still hold the lease from before it was killed.
     let ours = format!("{hostname}_machined");
     if let Some(holder) = holder.filter(|holder| !holder.is_empty() && *holder != ours) {
-        return Err(format!("lease {name} is held by {holder}"));
+        return Err(LeaseError::Held {
+            name: name.to_owned(),
+            holder: holder.to_owned(),
+        });
     }
     let version = lease.pointer("/metadata/resourceVersion");
     let patch = json!({ "metadata": { "resourceVersion": version }, "spec": spec });
     let taken = client.patch(&path, PatchType::Merge, &patch).await;
-    taken.map_err(|e| e.to_string())
+    taken.map_err(LeaseError::from)
 }
 
 /// Creates the lease, and its namespace if needed. In a cluster's first minute, the API server may

@@ -60,7 +60,7 @@ impl KubeApi {
             object: format!("node {name}"),
             why,
         };
-        let client = self.client(access).map_err(fail)?;
+        let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let mut attempts_left = MAX_UPDATE_ATTEMPTS;
         loop {
             attempts_left -= 1;

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::NodeError;
-use crate::kube::{ClusterAccess, KubeApi, KubeClient, leases};
+use crate::kube::{ClusterAccess, KubeApi, KubeClient, KubeError, leases};
 
 /// How long to wait for a static pod to exit. Its grace period is 30 s, and kubelet rescans the
 /// manifest directory after 20 s if it missed the change.
@@ -87,7 +87,7 @@ pub async fn wait_while_kubelet_runs(
 ///
 /// Fails if the API request for either lease fails. The other lease is still released.
 pub async fn release_controller_leases(
-    client: Result<KubeClient, String>,
+    client: Result<KubeClient, KubeError>,
     hostname: &str,
 ) -> Result<(), NodeError> {
     let fail = |object: String, why| NodeError::Kube {
@@ -95,7 +95,7 @@ pub async fn release_controller_leases(
         object,
         why,
     };
-    let client = client.map_err(|why| fail("leases".to_owned(), why))?;
+    let client = client.map_err(|why| fail("leases".to_owned(), why.to_string()))?;
     let mut result = Ok(());
     for (name, _) in LEADER_ELECTED_COMPONENTS {
         let done =

@@ -69,22 +69,21 @@ impl Csr {
             username: spec.username,
             groups: spec.groups,
             usages: spec.usages,
-            asks: parse_request(&spec.request).map_or_else(Probe::Unreadable, Probe::Seen),
+            asks: parse_request(&spec.request)
+                .map_or_else(|e| Probe::Unreadable(e.to_string()), Probe::Seen),
             made: created.parse().map_or(0, jiff::Timestamp::as_second),
         }
     }
 }
 
-fn parse_request(request: &str) -> Result<machine_pki::CsrFacts, String> {
+fn parse_request(request: &str) -> Result<machine_pki::CsrFacts, ParseCsrError> {
     if request.len() > MAX_REQUEST_LEN {
-        return Err(format!(
-            "the request is longer than {MAX_REQUEST_LEN} bytes, which is too long for a kubelet's CSR"
-        ));
+        return Err(ParseCsrError::TooLong);
     }
     let pem = BASE64.decode(request.as_bytes()).ok();
     let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
-    let pem = pem.ok_or("the CSR's spec.request is not base64-encoded text")?;
-    machine_pki::inspect_csr(&pem).map_err(|e| e.to_string())
+    let pem = pem.ok_or(ParseCsrError::InvalidBase64)?;
+    machine_pki::inspect_csr(&pem).map_err(ParseCsrError::from)
 }
 
 /// The reasons that were reported for not approving CSRs, by requester.
@@ -139,10 +138,9 @@ impl KubeApi {
     pub async fn watch_serving_csrs(
         &self,
         access: &ClusterAccess,
-    ) -> Result<impl Stream<Item = ()> + use<>, String> {
+    ) -> Result<impl Stream<Item = ()> + use<>, KubeError> {
         let client = self.client(access)?;
-        let changes = watch_csrs(&client, &self.csr_cache).await;
-        changes.map_err(|e| e.to_string())
+        watch_csrs(&client, &self.csr_cache).await
     }
 
     /// Carries out the planner's decision on a CSR: approves it, or records that the reason for not
@@ -159,7 +157,7 @@ impl KubeApi {
                     object: action.target_name(),
                     why,
                 };
-                let client = self.client(access).map_err(fail)?;
+                let client = self.client(access).map_err(|e| fail(e.to_string()))?;
                 let done = approve(&client, name, uid, node).await;
                 // Remove the CSR from the cache now, so that it does not look pending until the
                 // watch event arrives.
@@ -253,6 +251,19 @@ async fn try_approve(
     let path = format!("{path}/approval");
     client.patch(&path, PatchType::Merge, &patch).await?;
     Ok(true)
+}
+
+/// The `spec.request` of a CertificateSigningRequest cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+enum ParseCsrError {
+    #[error(
+        "the request is longer than {MAX_REQUEST_LEN} bytes, which is too long for a kubelet's CSR"
+    )]
+    TooLong,
+    #[error("the CSR's spec.request is not base64-encoded text")]
+    InvalidBase64,
+    #[error(transparent)]
+    Pki(#[from] machine_pki::PkiError),
 }
 
 #[cfg(test)]

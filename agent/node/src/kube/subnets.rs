@@ -31,12 +31,12 @@ impl KubeApi {
             object: format!("node {name}"),
             why,
         };
-        let client = self.client(access).map_err(fail)?;
+        let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let (lease, _) = LEADER_ELECTED_COMPONENTS[0];
         let deadline = Instant::now() + LEASE_SAFE_PERIOD;
         leases::acquire_lease(&client, lease, hostname)
             .await
-            .map_err(fail)?;
+            .map_err(|e| fail(e.to_string()))?;
         match try_assign(&client, name, cidrs, deadline).await {
             // The outcome is known, so the lease can be released.
             Ok(refused) => {
@@ -47,7 +47,7 @@ impl KubeApi {
                 released.map_err(|e| fail(e.to_string()))
             }
             // The outcome is unknown, so let the lease expire before anyone else leads.
-            Err(why) => Err(fail(why)),
+            Err(why) => Err(fail(why.to_string())),
         }
     }
 }
@@ -59,7 +59,7 @@ async fn try_assign(
     name: &str,
     cidrs: &[IpNet],
     deadline: Instant,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, KubeError> {
     let nodes = match timeout_at(deadline, client.get::<ObjectList<NodeObject>>(NODES_PATH)).await {
         Ok(Ok(nodes)) => nodes.items(),
         Ok(Err(why)) => return Ok(Some(why.to_string())),
@@ -97,7 +97,7 @@ async fn try_assign(
     match client.patch(&path, PatchType::Merge, &patch).await {
         Ok(()) => Ok(None),
         Err(KubeError::Refused { code, message }) if code < 500 => Ok(Some(message)),
-        Err(why) => Err(why.to_string()),
+        Err(why) => Err(why),
     }
 }
 

@@ -155,29 +155,23 @@ impl ConfigEntry {
             .map_err(io_error("write", &path))
     }
 
-    fn read(path: &Path) -> Result<Self, String> {
-        let content = std::fs::read_to_string(path).map_err(|e| e.to_string())?;
+    fn read(path: &Path) -> Result<Self, ReadEntryError> {
+        let content = std::fs::read_to_string(path)?;
         let content = Secret::new(content);
         let (header, body) = content
             .expose()
             .split_once('\n')
-            .ok_or("the config generation file has no header line")?;
+            .ok_or(ReadEntryError::MissingHeader)?;
         let digest = header
             .strip_prefix(HEADER)
-            .ok_or("the file is not a version 1 ledger file")?;
+            .ok_or(ReadEntryError::UnsupportedFormat)?;
         if digest != sha256_hex(body.as_bytes()) {
-            return Err(
-                "the config generation file's checksum does not match its content".to_owned(),
-            );
+            return Err(ReadEntryError::ChecksumMismatch);
         }
-        let (meta, text) = body
-            .split_once('\n')
-            .ok_or("the config generation file contains no config")?;
-        let generation: GenerationMetadata =
-            serde_json::from_str(meta).map_err(|e| e.to_string())?;
-        let bundle = machine_config::parse_stored_config(text.as_bytes()).map_err(|problems| {
-            format!("the stored config is not valid for this version of the agent: {problems}")
-        })?;
+        let (meta, text) = body.split_once('\n').ok_or(ReadEntryError::MissingConfig)?;
+        let generation: GenerationMetadata = serde_json::from_str(meta)?;
+        let bundle = machine_config::parse_stored_config(text.as_bytes())
+            .map_err(|problems| ReadEntryError::InvalidConfig { problems })?;
         Ok(Self {
             confirmed: path.with_extension("confirmed").exists(),
             reverted: path.with_extension("reverted").exists(),
@@ -257,4 +251,23 @@ fn file(directory: &Path, number: u64, extension: &str) -> PathBuf {
 
 fn sha256_hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
+}
+
+/// A config generation file cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+enum ReadEntryError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Metadata(#[from] serde_json::Error),
+    #[error("the config generation file has no header line")]
+    MissingHeader,
+    #[error("the file is not a version 1 ledger file")]
+    UnsupportedFormat,
+    #[error("the config generation file's checksum does not match its content")]
+    ChecksumMismatch,
+    #[error("the config generation file contains no config")]
+    MissingConfig,
+    #[error("the stored config is not valid for this version of the agent: {problems}")]
+    InvalidConfig { problems: machine_config::Problems },
 }

@@ -8,7 +8,7 @@ use rtnetlink::Error;
 
 use crate::NodeError;
 use crate::host::systemd::Systemd;
-use crate::network::routes::{connect_netlink, describe_netlink_error};
+use crate::network::routes::{NetlinkError, connect_netlink};
 
 /// `ENODEV`, which the kernel returns for an interface that does not exist.
 const NO_SUCH_DEVICE: i32 = 19;
@@ -26,7 +26,7 @@ pub async fn remove_interface(systemd: &Systemd, name: &str) -> Result<(), NodeE
         name: name.to_owned(),
         why,
     };
-    delete(name).await.map_err(fail)?;
+    delete(name).await.map_err(|e| fail(e.to_string()))?;
     let noticed = async {
         while is_known_to_networkd(systemd, name).await {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -58,7 +58,7 @@ async fn is_known_to_networkd(systemd: &Systemd, name: &str) -> bool {
     reply.await.is_ok()
 }
 
-async fn delete(name: &str) -> Result<(), String> {
+async fn delete(name: &str) -> Result<(), NetlinkError> {
     let handle = connect_netlink()?;
     let is_missing =
         |error: &Error| matches!(error, Error::NetlinkError(e) if e.raw_code() == -NO_SUCH_DEVICE);
@@ -67,10 +67,10 @@ async fn delete(name: &str) -> Result<(), String> {
         Ok(Some(link)) => link,
         Ok(None) => return Ok(()),
         Err(e) if is_missing(&e) => return Ok(()),
-        Err(e) => return Err(describe_netlink_error(&e)),
+        Err(e) => return Err(e.into()),
     };
     match handle.link().del(link.header.index).execute().await {
-        Err(e) if !is_missing(&e) => Err(describe_netlink_error(&e)),
+        Err(e) if !is_missing(&e) => Err(e.into()),
         _ => Ok(()),
     }
 }
@@ -89,7 +89,7 @@ mod tests {
             runtime.block_on(super::delete("made0"))
         };
         for _ in ["there", "gone"] {
-            assert_eq!(space.run(removed), Ok(()));
+            space.run(removed).unwrap();
             let left = space.run(|| std::fs::read_to_string("/proc/thread-self/net/dev").unwrap());
             assert!(!left.contains("made"), "{left}");
         }

@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UdpSocket};
 
 use crate::ledger::{Ledger, RespondingPeers};
 use crate::network::interfaces;
-use crate::network::routes::{connect_netlink, describe_netlink_error};
+use crate::network::routes::{NetlinkError, connect_netlink};
 
 /// How long to wait for a gateway. It responds within milliseconds, but the kernel probes a known
 /// neighbor only 5 s after a packet is sent to it.
@@ -71,7 +71,7 @@ pub async fn probe_gateways() -> RespondingPeers {
     }
 }
 
-async fn resolve_gateways() -> Result<(bool, bool), String> {
+async fn resolve_gateways() -> Result<(bool, bool), NetlinkError> {
     let handle = connect_netlink()?;
     let mut gateways = Vec::new();
     for message in [
@@ -79,11 +79,7 @@ async fn resolve_gateways() -> Result<(bool, bool), String> {
         RouteMessageBuilder::<std::net::Ipv6Addr>::new().build(),
     ] {
         let mut routes = handle.route().get(message).execute();
-        while let Some(route) = routes
-            .try_next()
-            .await
-            .map_err(|e| describe_netlink_error(&e))?
-        {
+        while let Some(route) = routes.try_next().await? {
             gateways.extend(default_gateway(&route));
         }
     }
@@ -96,11 +92,7 @@ async fn resolve_gateways() -> Result<(bool, bool), String> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         let mut neighbours = handle.neighbours().get().execute();
-        while let Some(neighbour) = neighbours
-            .try_next()
-            .await
-            .map_err(|e| describe_netlink_error(&e))?
-        {
+        while let Some(neighbour) = neighbours.try_next().await? {
             let is_reachable = matches!(
                 neighbour.header.state,
                 NeighbourState::Reachable | NeighbourState::Permanent

@@ -16,15 +16,26 @@ use crate::NodeError;
 /// iproute2 assigns it to a routing daemon.
 const AGENT_PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
 
+/// A failed request to the kernel's routing netlink interface.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NetlinkError {
+    #[error("cannot open a netlink socket: {error}")]
+    Connect { error: std::io::Error },
+    #[error("{}", describe_netlink_error(.0))]
+    Request(Box<Error>),
+    #[error(transparent)]
+    InvalidRoute(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// Returns the agent's IPv4 and IPv6 routes in the main table.
 pub async fn observe_pod_routes() -> Probe<Vec<PodRoute>> {
     match list_routes().await {
         Ok(routes) => Probe::Seen(routes),
-        Err(why) => Probe::Unreadable(why),
+        Err(why) => Probe::Unreadable(why.to_string()),
     }
 }
 
-async fn list_routes() -> Result<Vec<PodRoute>, String> {
+async fn list_routes() -> Result<Vec<PodRoute>, NetlinkError> {
     let handle = connect_netlink()?;
     let mut found = Vec::new();
     for message in [
@@ -32,11 +43,7 @@ async fn list_routes() -> Result<Vec<PodRoute>, String> {
         RouteMessageBuilder::<Ipv6Addr>::new().build(),
     ] {
         let mut routes = handle.route().get(message).execute();
-        while let Some(message) = routes
-            .try_next()
-            .await
-            .map_err(|e| describe_netlink_error(&e))?
-        {
+        while let Some(message) = routes.try_next().await? {
             found.extend(parse_agent_route(&message));
         }
     }
@@ -46,17 +53,17 @@ async fn list_routes() -> Result<Vec<PodRoute>, String> {
 /// Adds or replaces the routes in `add`, and deletes those in `remove`. A rejected route does not
 /// stop the others, and a route that is already in the desired state is not an error.
 pub async fn update_pod_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<(), NodeError> {
-    let fail = |object: String, why: String| NodeError::Route { object, why };
+    let fail = |object: String, error: NetlinkError| NodeError::Route {
+        object,
+        why: error.to_string(),
+    };
     let handle = connect_netlink().map_err(|why| fail("to other nodes' pods".to_owned(), why))?;
     let mut result = Ok(());
     for route in add {
         let done = async {
             let message = route_message(route)?;
             let request = handle.route().add(message).replace();
-            request
-                .execute()
-                .await
-                .map_err(|e| describe_netlink_error(&e))
+            request.execute().await.map_err(NetlinkError::from)
         };
         if let Err(why) = done.await {
             result = Err(fail(format!("to {} via {}", route.to, route.via), why));
@@ -67,7 +74,7 @@ pub async fn update_pod_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<
             let message = route_message(route)?;
             match handle.route().del(message).execute().await {
                 Err(Error::NetlinkError(e)) if e.raw_code() == -NO_SUCH_ROUTE => Ok(()),
-                done => done.map_err(|e| describe_netlink_error(&e)),
+                done => done.map_err(NetlinkError::from),
             }
         };
         if let Err(why) = done.await {
@@ -81,19 +88,19 @@ pub async fn update_pod_routes(add: &[PodRoute], remove: &[PodRoute]) -> Result<
 const NO_SUCH_ROUTE: i32 = 3;
 
 // Opens a route netlink connection. The connection's task ends when the handle is dropped.
-pub(crate) fn connect_netlink() -> Result<Handle, String> {
+pub(crate) fn connect_netlink() -> Result<Handle, NetlinkError> {
     let (connection, handle, _) =
-        new_connection().map_err(|e| format!("cannot open a netlink socket: {e}"))?;
+        new_connection().map_err(|error| NetlinkError::Connect { error })?;
     tokio::spawn(connection);
     Ok(handle)
 }
 
-fn route_message(route: &PodRoute) -> Result<RouteMessage, String> {
+fn route_message(route: &PodRoute) -> Result<RouteMessage, NetlinkError> {
     let builder = RouteMessageBuilder::<IpAddr>::new()
         .protocol(AGENT_PROTOCOL)
         .destination_prefix(route.to.network(), route.to.prefix_len())
         .and_then(|builder| builder.gateway(route.via))
-        .map_err(|e| e.to_string())?;
+        .map_err(|e| NetlinkError::InvalidRoute(e.into()))?;
     Ok(builder.build())
 }
 
@@ -121,10 +128,16 @@ fn parse_agent_route(message: &RouteMessage) -> Option<PodRoute> {
     })
 }
 
-pub(crate) fn describe_netlink_error(error: &Error) -> String {
+fn describe_netlink_error(error: &Error) -> String {
     match error {
         Error::NetlinkError(message) => message.to_io().to_string(),
         other => other.to_string(),
+    }
+}
+
+impl From<Error> for NetlinkError {
+    fn from(error: Error) -> Self {
+        Self::Request(Box::new(error))
     }
 }
 

@@ -67,7 +67,7 @@ impl Node {
         &self,
         entry: &ConfigEntry,
         member: MemberId,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, NodeError> {
         let last = self.observe_runs(&BACKUP_HELPER).await.last;
         let backups = BackupDirectory::default()
             .list_complete_backups()
@@ -76,12 +76,11 @@ impl Node {
         match pre_upgrade_backup_state(&verified_at, last.as_ref(), now_ms() / 1000) {
             PreUpgradeBackupState::Ready => Ok(true),
             PreUpgradeBackupState::InProgress => Ok(false),
-            PreUpgradeBackupState::Failed(why) => Err(why),
+            PreUpgradeBackupState::Failed(why) => Err(NodeError::BackupFailed { why }),
             PreUpgradeBackupState::Missing => self
                 .start_backup_or_upload(entry, member, true, None)
                 .await
-                .map(|()| false)
-                .map_err(|e| e.to_string()),
+                .map(|()| false),
         }
     }
 

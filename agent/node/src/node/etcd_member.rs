@@ -323,7 +323,7 @@ impl Node {
                 disarmed.map_err(|why| NodeError::Etcd {
                     operation: "disarm",
                     object: format!("alarm {alarm} of etcd member {id}"),
-                    why,
+                    why: why.to_string(),
                 })
             }
             Action::DefragmentEtcd { id, name, ip, full } => {
@@ -335,7 +335,7 @@ impl Node {
                 done.map_err(|why| NodeError::Etcd {
                     operation: "defragment",
                     object: format!("etcd member {name} ({id})"),
-                    why,
+                    why: why.to_string(),
                 })
             }
             Action::ForfeitLeadership { id, name, .. } => {
@@ -347,7 +347,7 @@ impl Node {
                 transferred.map(drop).map_err(|why| NodeError::Etcd {
                     operation: "transfer leadership from",
                     object: format!("etcd member {name} ({id})"),
-                    why,
+                    why: why.to_string(),
                 })
             }
             Action::LeaveEtcd { .. } if !self.is_leaving_etcd() => Err(NodeError::Cancelled),

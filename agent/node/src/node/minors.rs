@@ -102,7 +102,7 @@ impl Node {
         entry: &ConfigEntry,
         from: u16,
         to: u16,
-    ) -> Result<Vec<String>, String> {
+    ) -> anyhow::Result<Vec<String>> {
         let client = self.kube.client(&self.default_cluster_access(entry))?;
         let mut blockers =
             skew::upgrade_blockers(to, &cluster::list_kubelet_versions(&client).await?);
@@ -120,7 +120,7 @@ impl Node {
                     .await
                 {
                     Err(KubeError::Refused { code: 404, .. }) => continue,
-                    list => list.map_err(|e| format!("cannot list {resource}: {e}"))?,
+                    list => list.map_err(|e| anyhow::anyhow!("cannot list {resource}: {e}"))?,
                 };
                 let name = |object: &Value| {
                     let parts = ["namespace", "name"]

@@ -117,7 +117,7 @@ impl OperationStore {
     /// Records an operation and returns its ID, or the ID of an open operation that covers it. If a
     /// conflicting operation is open, the error is that operation's ID. A forced operation replaces
     /// the open one.
-    pub fn submit(&self, operation: MachineOperation) -> Result<String, String> {
+    pub fn submit(&self, operation: MachineOperation) -> Result<String, ConflictingOperation> {
         let mut open = self.lock();
         // A committed operation can be replaced, because the shutdown may have failed since. An
         // upgrade never replaces a reset: the new version might ignore the reset in its ledger
@@ -132,7 +132,7 @@ impl OperationStore {
             return if other.operation.verb.satisfies(&operation.verb) {
                 Ok(id)
             } else {
-                Err(id)
+                Err(ConflictingOperation { id })
             };
         }
         let write = |path| durable::write_atomically(path, &serde_json::to_vec(&operation)?, 0o600);
@@ -224,6 +224,14 @@ impl OperationStore {
     fn lock(&self) -> MutexGuard<'_, Option<OperationProgress>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// An operation was refused because another operation is in progress.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("operation {id} is in progress")]
+pub struct ConflictingOperation {
+    /// The ID of the operation in progress.
+    pub id: String,
 }
 
 #[cfg(test)]

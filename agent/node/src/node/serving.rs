@@ -3,6 +3,7 @@
 use futures_util::Stream;
 use machine_plan::action::Action;
 
+use crate::kube::KubeError;
 use crate::ledger::ConfigEntry;
 use crate::{Node, NodeError};
 
@@ -12,7 +13,7 @@ impl Node {
     pub async fn watch_serving_csrs(
         &self,
         entry: &ConfigEntry,
-    ) -> Result<impl Stream<Item = ()> + use<>, String> {
+    ) -> Result<impl Stream<Item = ()> + use<>, KubeError> {
         self.kube
             .watch_serving_csrs(&self.default_cluster_access(entry))
             .await

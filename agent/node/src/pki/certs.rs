@@ -1,6 +1,8 @@
 //! Inspects and issues this machine's leaf certificates. Keys are generated locally and signed with
 //! the CAs that this machine holds.
 
+mod error;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -19,6 +21,7 @@ use serde_json::Value;
 
 use crate::durable;
 use crate::{NodeError, files};
+pub use error::CertificateError;
 
 /// Caches the inspection result of each leaf certificate until its files change. Checking
 /// signatures and keys is otherwise the main cost of a reconcile pass on a settled machine.
@@ -53,7 +56,7 @@ fn observe_leaf(
         LeafLocation::Kubeconfig { path, .. } => read_kubeconfig(path),
     };
     let observed = found.and_then(|found| cache.check(leaf, found, bundle));
-    observed.map_or_else(Probe::Unreadable, Probe::Seen)
+    observed.map_or_else(|e| Probe::Unreadable(e.to_string()), Probe::Seen)
 }
 
 impl LeafInspectionCache {
@@ -62,7 +65,7 @@ impl LeafInspectionCache {
         leaf: &LeafSpec,
         (certificate, key, server): (String, Secret, Option<String>),
         bundle: &ConfigBundle,
-    ) -> Result<ObservedLeafCertificate, String> {
+    ) -> Result<ObservedLeafCertificate, CertificateError> {
         let secrets = bundle.secrets.as_ref();
         let authority = secrets.and_then(|s| ca_certificate(s, leaf.authority));
         let parts = [
@@ -80,7 +83,7 @@ impl LeafInspectionCache {
             return Ok(observed.clone());
         }
         let observed = ObservedLeafCertificate {
-            facts: inspect_certificate(&certificate).map_err(|e| e.to_string())?,
+            facts: inspect_certificate(&certificate)?,
             key_matches: key_matches_certificate(&certificate, &key),
             authority_matches: authority.is_some_and(|ca| is_issued_by(&certificate, ca)),
             authority_ends: authority
@@ -99,28 +102,44 @@ fn digest_of(parts: &[&str]) -> String {
     digest(each.join(" ").as_bytes())
 }
 
-type KeyPairResult = Result<(String, Secret, Option<String>), String>;
+type KeyPairResult = Result<(String, Secret, Option<String>), CertificateError>;
 
 fn read_pair(certificate: &str, key: &str) -> KeyPairResult {
-    let read =
-        |path: &str| std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"));
+    let read = |path: &str| {
+        std::fs::read_to_string(path).map_err(|error| CertificateError::ReadFile {
+            path: path.to_owned(),
+            error,
+        })
+    };
     Ok((read(certificate)?, Secret::new(read(key)?), None))
 }
 
 fn read_kubeconfig(path: &str) -> KeyPairResult {
-    let text = Secret::new(
-        std::fs::read_to_string(path).map_err(|e| format!("cannot read kubeconfig {path}: {e}"))?,
-    );
-    let config = yaml::parse_single_document(text.expose())
-        .map_err(|_| format!("kubeconfig {path} is not valid YAML"))?;
+    let text = Secret::new(std::fs::read_to_string(path).map_err(|error| {
+        CertificateError::ReadKubeconfig {
+            path: path.to_owned(),
+            error,
+        }
+    })?);
+    let config = yaml::parse_single_document(text.expose()).map_err(|_| {
+        CertificateError::MalformedKubeconfig {
+            path: path.to_owned(),
+        }
+    })?;
     let field = |pointer: &str| {
         let value = config.pointer(pointer).and_then(Value::as_str);
-        value.ok_or_else(|| format!("kubeconfig {path} has no field {pointer}"))
+        value.ok_or_else(|| CertificateError::MissingField {
+            path: path.to_owned(),
+            pointer: pointer.to_owned(),
+        })
     };
     let decode = |pointer: &str| {
         let bytes = data_encoding::BASE64.decode(field(pointer)?.as_bytes());
         let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        text.ok_or_else(|| format!("kubeconfig {path}: field {pointer} is not base64-encoded text"))
+        text.ok_or_else(|| CertificateError::InvalidBase64 {
+            path: path.to_owned(),
+            pointer: pointer.to_owned(),
+        })
     };
     let certificate = decode("/users/0/user/client-certificate-data")?;
     let key = Secret::new(decode("/users/0/user/client-key-data")?);
@@ -145,7 +164,7 @@ pub fn issue_and_write_leaf(
         .secrets
         .as_ref()
         .ok_or_else(|| fail("this machine's config has no cluster secrets, so there is no CA to sign the certificate".into()))?;
-    let authority = load_ca(secrets, leaf.authority).map_err(fail)?;
+    let authority = load_ca(secrets, leaf.authority).map_err(|e| fail(e.to_string()))?;
     let issued = authority
         .issue(&leaf.request, now)
         .map_err(|e| fail(e.to_string()))?;
@@ -185,14 +204,17 @@ fn write_file(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
 
 /// Loads the CA of the given kind for signing. Fails if this machine does not hold the CA's private
 /// key.
-pub fn load_ca(secrets: &ClusterSecrets, kind: CaKind) -> Result<CertificateAuthority, String> {
+pub fn load_ca(
+    secrets: &ClusterSecrets,
+    kind: CaKind,
+) -> Result<CertificateAuthority, CertificateError> {
     let pair = secrets.ca(kind);
-    let pair = pair.ok_or_else(|| format!("the cluster secrets contain no {kind:?} CA"))?;
+    let pair = pair.ok_or(CertificateError::MissingCa { kind })?;
     let key = pair
         .key
         .as_ref()
-        .ok_or_else(|| format!("this machine does not have the private key of the {kind:?} CA"))?;
-    CertificateAuthority::from_pem(kind, &pair.certificate, key).map_err(|e| e.to_string())
+        .ok_or(CertificateError::MissingCaKey { kind })?;
+    CertificateAuthority::from_pem(kind, &pair.certificate, key).map_err(CertificateError::from)
 }
 
 fn ca_certificate(secrets: &ClusterSecrets, kind: CaKind) -> Option<&str> {

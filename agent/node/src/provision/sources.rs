@@ -34,9 +34,7 @@ pub async fn find_initial_config(
     installer_data: &InstallerData,
     has_enrolment: bool,
 ) -> anyhow::Result<Option<DiscoveredConfig>> {
-    let embedded = installer_data
-        .config_for_machine_ids(&installer_image::hardware_ids())
-        .map_err(anyhow::Error::msg)?;
+    let embedded = installer_data.config_for_machine_ids(&installer_image::hardware_ids())?;
     if let Some(text) = embedded {
         let (text, source) = (text.clone(), "medium");
         return Ok(Some(DiscoveredConfig { text, source }));

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use machine_plan::boot_entries::{self, BootEntry, BootTarget};
 use machine_plan::minor_versions::BundledMinorVersions;
 use machine_plan::reinstall::RecordedOsVersions;
-use machine_plan::release::{LastTrial, OsSlots, OsVersion, ReleaseManifest};
+use machine_plan::release::{LastTrial, OsSlots, OsVersion, ReleaseManifest, RollbackError};
 use machine_plan::trial::HealthSnapshot;
 use serde::{Deserialize, Serialize};
 
@@ -125,7 +125,7 @@ impl InstalledVersions {
     }
 
     /// Returns the version that a rollback boots, or the reason why there is none.
-    pub fn rollback_target_version(&self) -> Result<OsVersion, String> {
+    pub fn rollback_target_version(&self) -> Result<OsVersion, RollbackError> {
         let last_trial_of = |record: &TrialRecord| {
             let failed = record.outcome.as_ref().filter(|outcome| !outcome.kept);
             Some(LastTrial {

@@ -8,7 +8,7 @@ mod remote;
 mod seal;
 
 pub use release_cache::{CachedRelease, ReleaseCache, ReleaseCacheWriter};
-pub use remote::RolloutClient;
+pub use remote::{RemoteError, RolloutClient};
 
 #[cfg(test)]
 mod tests {

@@ -267,6 +267,7 @@ fn backup_record_round_trips_and_rejects_a_newer_format_version() {
     assert!(
         SharedBackupRecord::from_bytes(newer.as_bytes())
             .unwrap_err()
+            .to_string()
             .contains('2')
     );
 }

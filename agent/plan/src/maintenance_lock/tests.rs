@@ -21,8 +21,8 @@ fn lock_json_is_stable_ignores_unknown_fields_and_rejects_a_newer_format_version
         ..maintenance_lock(2)
     };
     assert_eq!(
-        MaintenanceLock::from_bytes(frozen.as_bytes()).as_ref(),
-        Ok(&expected)
+        MaintenanceLock::from_bytes(frozen.as_bytes()).unwrap(),
+        expected
     );
     assert_eq!(expected.to_bytes().unwrap(), frozen.as_bytes());
     let words = [
@@ -40,8 +40,13 @@ fn lock_json_is_stable_ignores_unknown_fields_and_rejects_a_newer_format_version
     }
     // A newer release may add fields, or use a new format version.
     let more = frozen.replace("\"boot\"", "\"more\":1,\"boot\"");
-    assert_eq!(MaintenanceLock::from_bytes(more.as_bytes()), Ok(expected));
-    let why = MaintenanceLock::from_bytes(br#"{"version":2,"who":"cp2"}"#).unwrap_err();
+    assert_eq!(
+        MaintenanceLock::from_bytes(more.as_bytes()).unwrap(),
+        expected
+    );
+    let why = MaintenanceLock::from_bytes(br#"{"version":2,"who":"cp2"}"#)
+        .unwrap_err()
+        .to_string();
     assert!(why.contains("has format version 2"), "{why}");
     assert!(MaintenanceLock::from_bytes(b"junk").is_err());
 }

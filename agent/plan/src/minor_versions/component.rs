@@ -61,7 +61,7 @@ impl VersionedComponent {
 
     /// Parses a version such as "v1.37" or "3.7" into its minor number. The leading "v" is
     /// optional.
-    pub fn parse_minor(self, text: &str) -> Result<u16, String> {
+    pub fn parse_minor(self, text: &str) -> Result<u16, ParseMinorVersionError> {
         let (major, example) = if self == Self::Etcd {
             ("3.", "3.7")
         } else {
@@ -70,11 +70,9 @@ impl VersionedComponent {
         let minor = text.strip_prefix('v').unwrap_or(text).strip_prefix(major);
         minor
             .and_then(|minor| minor.parse::<u8>().ok().map(u16::from))
-            .ok_or_else(|| {
-                format!(
-                    "expected a minor version of {} without a patch number, such as {example}: the release determines the patch version",
-                    self.project_name()
-                )
+            .ok_or_else(|| ParseMinorVersionError {
+                project: self.project_name(),
+                example,
             })
     }
 
@@ -112,15 +110,13 @@ impl VersionedComponent {
 }
 
 impl FromStr for VersionedComponent {
-    type Err = String;
+    type Err = UnknownComponentError;
 
-    fn from_str(name: &str) -> Result<Self, String> {
+    fn from_str(name: &str) -> Result<Self, UnknownComponentError> {
         let found = Self::ALL
             .into_iter()
             .find(|component| component.as_str() == name);
-        found.ok_or_else(|| {
-            "unknown component for a minor version upgrade: expected etcd, api-server, controllers or kubelet".to_owned()
-        })
+        found.ok_or(UnknownComponentError)
     }
 }
 
@@ -203,3 +199,20 @@ pub struct ComponentMinors {
     /// The minor version that the running component reports, or `None` if it is not responding.
     pub reported: Option<u16>,
 }
+
+/// The text is not a minor version of the component's project.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "expected a minor version of {project} without a patch number, such as {example}: the release determines the patch version"
+)]
+pub struct ParseMinorVersionError {
+    project: &'static str,
+    example: &'static str,
+}
+
+/// The text is not the name of a [`VersionedComponent`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "unknown component for a minor version upgrade: expected etcd, api-server, controllers or kubelet"
+)]
+pub struct UnknownComponentError;

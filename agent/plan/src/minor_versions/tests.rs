@@ -322,6 +322,7 @@ fn minor_version_parser_accepts_only_major_dot_minor() {
             VersionedComponent::Kubelet
                 .parse_minor(wrong)
                 .unwrap_err()
+                .to_string()
                 .contains("such as v1.37"),
             "{wrong}"
         );

@@ -2,10 +2,13 @@
 //! written. The agent follows it without deriving anything, so that a current agent can install the
 //! layout of a future release.
 
+mod error;
+
 use serde::{Deserialize, Serialize};
 
 use super::OsVersion;
 use crate::minor_versions::{BundledMinorVersions, parse_minor_version};
+pub use error::{ManifestViolation, ReleaseManifestError};
 
 /// The manifest format version that this agent reads. The number increases only if an older agent
 /// would misinterpret a release; unknown optional fields are ignored.
@@ -106,7 +109,7 @@ pub struct BootSpec {
 impl ReleaseManifest {
     /// Parses and validates a manifest. Fails if it is invalid, or describes a release that this
     /// agent cannot install.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, ReleaseManifestError> {
         #[derive(Deserialize)]
         struct ManifestHeader {
             format: u32,
@@ -114,28 +117,29 @@ impl ReleaseManifest {
             version: OsVersion,
         }
         let header: ManifestHeader = serde_json::from_slice(bytes)
-            .map_err(|e| format!("cannot parse the release manifest: {e}"))?;
+            .map_err(|error| ReleaseManifestError::MalformedHeader { error })?;
         if header.product != PRODUCT {
-            return Err(format!(
-                "the file is a release of {}, not of {PRODUCT}",
-                header.product
-            ));
+            return Err(ReleaseManifestError::WrongProduct {
+                product: header.product,
+            });
         }
         if header.format != MANIFEST_FORMAT {
-            return Err(format!(
-                "release {} has manifest format {}, but this machine's agent supports only format {MANIFEST_FORMAT}: upgrade to an intermediate release first",
-                header.version, header.format
-            ));
+            return Err(ReleaseManifestError::UnsupportedFormat {
+                version: header.version,
+                format: header.format,
+            });
         }
-        let manifest: Self = serde_json::from_slice(bytes).map_err(|e| {
-            format!(
-                "cannot parse the manifest of release {}: {e}",
-                header.version
-            )
-        })?;
+        let manifest: Self =
+            serde_json::from_slice(bytes).map_err(|error| ReleaseManifestError::Malformed {
+                version: header.version,
+                error,
+            })?;
         manifest
             .validate()
-            .map_err(|why| format!("release {} has an invalid manifest: {why}", header.version))?;
+            .map_err(|why| ReleaseManifestError::Invalid {
+                version: header.version,
+                why,
+            })?;
         Ok(manifest)
     }
 
@@ -154,20 +158,19 @@ impl ReleaseManifest {
         }
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), ManifestViolation> {
         if self.architecture != ARCHITECTURE {
-            return Err(format!(
-                "the release is built for CPU architecture {}, not for {ARCHITECTURE}",
-                self.architecture
-            ));
+            return Err(ManifestViolation::WrongArchitecture {
+                architecture: self.architecture.clone(),
+            });
         }
         // A machine that kept such a release would refuse every later release below that minimum
         // version.
         if self.floor > self.version {
-            return Err(format!(
-                "the minimum allowed version {} is higher than the release's own version {}",
-                self.floor, self.version
-            ));
+            return Err(ManifestViolation::MinimumAboveVersion {
+                minimum: self.floor,
+                version: self.version,
+            });
         }
         for part in &self.parts {
             let hexadecimal = |text: &str| {
@@ -175,20 +178,18 @@ impl ReleaseManifest {
                     .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
             };
             if part.sha256.len() != 64 || !hexadecimal(&part.sha256) || part.bytes == 0 {
-                return Err(format!(
-                    "release part {} has an invalid SHA-256 digest or a size of zero",
-                    part.name
-                ));
+                return Err(ManifestViolation::InvalidDigestOrSize {
+                    part: part.name.clone(),
+                });
             }
             let is_safe_char = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
             if part.name.is_empty()
                 || part.name.starts_with('.')
                 || !part.name.chars().all(is_safe_char)
             {
-                return Err(format!(
-                    "{:?} is not a valid name for a release part",
-                    part.name
-                ));
+                return Err(ManifestViolation::InvalidPartName {
+                    part: part.name.clone(),
+                });
             }
             match &part.to {
                 PartDestination::Partition(to) => {
@@ -200,10 +201,9 @@ impl ReleaseManifest {
                         || to.name.len() > MAX_PARTITION_NAME_LEN
                         || !to.name.chars().all(is_safe_char)
                     {
-                        return Err(format!(
-                            "release part {} has an invalid partition type, ID or name",
-                            part.name
-                        ));
+                        return Err(ManifestViolation::InvalidPartition {
+                            part: part.name.clone(),
+                        });
                     }
                 }
                 PartDestination::File(path) => {
@@ -213,10 +213,9 @@ impl ReleaseManifest {
                             && segment.chars().all(is_safe_char)
                     });
                     if !path.starts_with(EFI_DIR) || !is_safe_path {
-                        return Err(format!(
-                            "release part {} has an invalid path on the EFI system partition",
-                            part.name
-                        ));
+                        return Err(ManifestViolation::InvalidPath {
+                            part: part.name.clone(),
+                        });
                     }
                 }
             }
@@ -225,16 +224,14 @@ impl ReleaseManifest {
         names.sort();
         names.dedup();
         if names.len() != self.parts.len() || self.partition_parts().count() == 0 {
-            return Err(
-                "the manifest has duplicate part names, or no part for a partition".to_owned(),
-            );
+            return Err(ManifestViolation::InvalidPartList);
         }
         let is_kernel_image = |part: &ReleasePart| matches!(&part.to, PartDestination::File(path) if *path == self.start.image);
         let one_line = !self.start.arguments.contains(|c: char| c.is_control());
         if self.parts.iter().any(is_kernel_image) && one_line {
             Ok(())
         } else {
-            Err("the kernel image is not among the release's parts, or the kernel arguments contain control characters".to_owned())
+            Err(ManifestViolation::InvalidBootEntry)
         }
     }
 
@@ -297,7 +294,7 @@ pub(super) mod tests {
         })
     }
 
-    pub fn read(value: &Value) -> Result<ReleaseManifest, String> {
+    pub fn read(value: &Value) -> Result<ReleaseManifest, ReleaseManifestError> {
         ReleaseManifest::parse(value.to_string().as_bytes())
     }
 
@@ -321,7 +318,7 @@ pub(super) mod tests {
 
         value["format"] = json!(2);
         value["parts"] = json!({ "of": "another kind" });
-        let error = read(&value).unwrap_err();
+        let error = read(&value).unwrap_err().to_string();
         assert!(
             error.contains("format 2") && error.contains("intermediate release"),
             "{error}"
@@ -333,7 +330,7 @@ pub(super) mod tests {
         let refused = |path: &str, wrong: Value| {
             let mut value = sample();
             *value.pointer_mut(path).unwrap() = wrong;
-            read(&value).unwrap_err()
+            read(&value).unwrap_err().to_string()
         };
         for (path, wrong, expected) in [
             ("/product", json!("other"), "release of other"),

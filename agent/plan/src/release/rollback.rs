@@ -31,35 +31,62 @@ pub struct LastTrial {
 
 impl OsSlots {
     /// Returns the version that a rollback boots, or the reason why there is none.
-    pub fn rollback_target_version(&self) -> Result<OsVersion, String> {
+    pub fn rollback_target_version(&self) -> Result<OsVersion, RollbackError> {
         let running = self.running;
-        let inactive = self.inactive.ok_or_else(|| {
-            format!("the inactive slot has no version to roll back to: only version {running} is installed")
-        })?;
+        let inactive = self.inactive.ok_or(RollbackError::EmptySlot { running })?;
         let trial = self.last_trial.as_ref();
         let failed = trial.filter(|trial| trial.to == inactive);
         if let Some(reason) = failed.and_then(|trial| trial.failure.as_ref()) {
-            return Err(format!(
-                "the inactive slot's version {inactive} failed its trial boot on this machine, so it is not a rollback target: {reason}"
-            ));
+            return Err(RollbackError::FailedTrial {
+                inactive,
+                reason: reason.clone(),
+            });
         }
         let staged_last = self.last_staged == Some(inactive);
         match trial.filter(|trial| (trial.from, trial.to) == (inactive, running)) {
-            Some(trial) if trial.rollback => Err(format!(
-                "this machine was already rolled back from version {inactive} to {running}"
-            )),
+            Some(trial) if trial.rollback => {
+                Err(RollbackError::AlreadyRolledBack { inactive, running })
+            }
             // An older agent rolled back without recording it, or the earlier version was staged again.
-            Some(_) if staged_last => Err(format!(
-                "version {inactive} was staged more recently than {running}, or this machine was already rolled back from it"
-            )),
+            Some(_) if staged_last => Err(RollbackError::StagedMoreRecently { inactive, running }),
             Some(_) => Ok(inactive),
             // Staging the running version left the slot that was active then untouched.
             None if self.last_staged == Some(running) => Ok(inactive),
-            None => Err(format!(
-                "version {inactive} is only staged: it did not run before {running}, so it is not a rollback target"
-            )),
+            None => Err(RollbackError::OnlyStaged { inactive, running }),
         }
     }
+}
+
+/// The reason why a machine has no version to roll back to.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RollbackError {
+    #[error(
+        "the inactive slot has no version to roll back to: only version {running} is installed"
+    )]
+    EmptySlot { running: OsVersion },
+    #[error(
+        "the inactive slot's version {inactive} failed its trial boot on this machine, so it is not a rollback target: {reason}"
+    )]
+    FailedTrial { inactive: OsVersion, reason: String },
+    #[error("this machine was already rolled back from version {inactive} to {running}")]
+    AlreadyRolledBack {
+        inactive: OsVersion,
+        running: OsVersion,
+    },
+    #[error(
+        "version {inactive} was staged more recently than {running}, or this machine was already rolled back from it"
+    )]
+    StagedMoreRecently {
+        inactive: OsVersion,
+        running: OsVersion,
+    },
+    #[error(
+        "version {inactive} is only staged: it did not run before {running}, so it is not a rollback target"
+    )]
+    OnlyStaged {
+        inactive: OsVersion,
+        running: OsVersion,
+    },
 }
 
 #[cfg(test)]
@@ -113,7 +140,7 @@ mod tests {
             match slots.rollback_target_version() {
                 Ok(version) => assert_eq!(version.to_string(), expected, "{history}"),
                 Err(reason) => assert!(
-                    !expected.starts_with("1.") && reason.contains(expected),
+                    !expected.starts_with("1.") && reason.to_string().contains(expected),
                     "{history}: {reason}"
                 ),
             }

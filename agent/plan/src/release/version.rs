@@ -21,11 +21,12 @@ pub struct OsVersion([u32; 3]);
 const MAX_COMPONENT: u32 = 9_999_999;
 
 impl FromStr for OsVersion {
-    type Err = String;
+    type Err = ParseOsVersionError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid =
-            || format!("{text:?} is not a valid OS version: expected three numbers, such as 1.2.0");
+    fn from_str(text: &str) -> Result<Self, ParseOsVersionError> {
+        let invalid = || ParseOsVersionError {
+            text: text.to_owned(),
+        };
         let mut numbers = [0; 3];
         let mut parts = text.strip_prefix('v').unwrap_or(text).split('.');
         for number in &mut numbers {
@@ -45,9 +46,9 @@ impl FromStr for OsVersion {
 }
 
 impl TryFrom<String> for OsVersion {
-    type Error = String;
+    type Error = ParseOsVersionError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, ParseOsVersionError> {
         text.parse()
     }
 }
@@ -63,6 +64,13 @@ impl fmt::Display for OsVersion {
         let Self([major, minor, patch]) = self;
         write!(f, "{major}.{minor}.{patch}")
     }
+}
+
+/// The text is not an [`OsVersion`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a valid OS version: expected three numbers, such as 1.2.0")]
+pub struct ParseOsVersionError {
+    text: String,
 }
 
 #[cfg(test)]
@@ -90,7 +98,7 @@ mod tests {
             "1.2.3-rc1",
             "d025f1",
         ] {
-            let error = text.parse::<OsVersion>().unwrap_err();
+            let error = text.parse::<OsVersion>().unwrap_err().to_string();
             assert!(error.contains("1.2.0"), "{error}");
         }
     }

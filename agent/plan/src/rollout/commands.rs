@@ -4,6 +4,7 @@
 use super::RolloutStep;
 use super::record::{MachineUpgradeState, Rollout, RolloutPhase, summarize_names};
 use crate::minor_versions::VersionedComponent;
+use crate::release::OsVersion;
 
 /// An operator's command to an existing rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,18 +26,17 @@ impl Rollout {
         mut self,
         command: RolloutControlCommand,
         by: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RolloutCommandError> {
         (self.phase, self.message) = match (command, self.phase) {
             (RolloutControlCommand::Abort, RolloutPhase::Aborted)
             | (RolloutControlCommand::Pause, RolloutPhase::Paused | RolloutPhase::Stopped) => {
                 return Ok(self);
             }
             (_, RolloutPhase::Aborted | RolloutPhase::Done) => {
-                return Err(format!(
-                    "the rollout of {} is already {}: start a new one with machinectl rollout start",
-                    self.version,
-                    self.phase.as_str()
-                ));
+                return Err(RolloutCommandError::AlreadyEnded {
+                    version: self.version,
+                    phase: self.phase,
+                });
             }
             (RolloutControlCommand::Abort, _) => {
                 (RolloutPhase::Aborted, format!("requested by {by}"))
@@ -55,16 +55,16 @@ impl Rollout {
         Ok(self)
     }
 
-    fn retry_or_skip_failed(&mut self, retry: bool) -> Result<(), String> {
+    fn retry_or_skip_failed(&mut self, retry: bool) -> Result<(), RolloutCommandError> {
         let failed_critical = self
             .machines
             .iter()
             .filter(|entry| entry.state == MachineUpgradeState::Failed && !entry.is_worker());
         let failed_critical = summarize_names(failed_critical.map(|entry| entry.name.as_str()));
         if !retry && !failed_critical.is_empty() {
-            return Err(format!(
-                "the rollout cannot skip a failed control plane or etcd machine ({failed_critical}): retry it with machinectl rollout resume --retry"
-            ));
+            return Err(RolloutCommandError::CannotSkip {
+                machines: failed_critical,
+            });
         }
         for entry in self
             .machines
@@ -130,4 +130,18 @@ fn are_version_flags(text: &str) -> bool {
     let mut words = text.split(' ');
     !text.is_empty()
         && words.all(|word| ["--etcd", "--kubernetes"].contains(&word) || is_version(word))
+}
+
+/// A command is not allowed in the rollout's current state.
+#[derive(Debug, thiserror::Error)]
+pub enum RolloutCommandError {
+    #[error("the rollout of {} is already {}: start a new one with machinectl rollout start", .version, .phase.as_str())]
+    AlreadyEnded {
+        version: OsVersion,
+        phase: RolloutPhase,
+    },
+    #[error(
+        "the rollout cannot skip a failed control plane or etcd machine ({machines}): retry it with machinectl rollout resume --retry"
+    )]
+    CannotSkip { machines: String },
 }

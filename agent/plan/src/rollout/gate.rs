@@ -1,6 +1,7 @@
 //! Gates: conditions on Kubernetes objects that must hold before a rollout upgrades the next
 //! machine.
 
+mod error;
 mod parse;
 mod path;
 mod predicate;
@@ -12,6 +13,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::error::GateSyntaxError;
 use self::predicate::Predicate;
 
 /// The feature name that an agent reports if it can parse gates with [extended
@@ -85,7 +87,7 @@ impl RolloutGate {
         };
         let blocks = match (test(&self.filter), test(&self.test)) {
             (Ok(Some(filter)), _) if !filter.passes => return,
-            (Err(missing), _) | (_, Err(missing)) => Some(missing),
+            (Err(missing), _) | (_, Err(missing)) => Some(missing.to_string()),
             (_, Ok(None)) => self.none.then(|| " exists".to_owned()),
             (_, Ok(Some(result))) if result.passes == self.none => {
                 Some(format!(": {}", result.text))
@@ -149,12 +151,10 @@ impl RolloutGate {
 }
 
 impl FromStr for RolloutGate {
-    type Err = String;
+    type Err = ParseGateError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        parse::parse_gate(text).map_err(|why| {
-            format!("{why}: a gate looks like 'cephclusters -n rook-ceph .status.ceph.health=HEALTH_OK' or 'deployment/web -n shop condition=Available'")
-        })
+    fn from_str(text: &str) -> Result<Self, ParseGateError> {
+        parse::parse_gate(text).map_err(|why| ParseGateError { why })
     }
 }
 
@@ -162,6 +162,15 @@ impl fmt::Display for RolloutGate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+/// The text is not a [`RolloutGate`]. The message ends with examples.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{why}: a gate looks like 'cephclusters -n rook-ceph .status.ceph.health=HEALTH_OK' or 'deployment/web -n shop condition=Available'"
+)]
+pub struct ParseGateError {
+    why: GateSyntaxError,
 }
 
 #[cfg(test)]

@@ -1,10 +1,14 @@
 //! Parses and evaluates maintenance windows (`--maintenance-window`): the times of the week at which a rollout
 //! may start upgrading a machine.
 
+mod error;
+
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+pub use error::ParseWindowError;
 
 const WEEKDAY_NAMES: [&str; 7] = [
     "monday",
@@ -125,18 +129,11 @@ fn normalize_word(word: &str) -> String {
 }
 
 impl FromStr for MaintenanceWindow {
-    type Err = String;
+    type Err = ParseWindowError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let with_examples = |why: &str| {
-            format!(
-                "{why}: a maintenance window looks like 'Mon-Fri 22:00-06:00 +01:00', 'Sat,Sun' or '01:00-05:00'"
-            )
-        };
+    fn from_str(text: &str) -> Result<Self, ParseWindowError> {
         if text.len() > MAX_WINDOW_BYTES {
-            return Err(with_examples(
-                "the text of the maintenance window is too long",
-            ));
+            return Err(ParseWindowError::TooLong);
         }
         let plain = text
             .replace("..", "-")
@@ -145,57 +142,43 @@ impl FromStr for MaintenanceWindow {
             .replace(", ", ",");
         let fields: Vec<_> = plain.split_whitespace().collect();
         if fields.len() == 5 && fields.contains(&"*") {
-            let why =
-                "a cron schedule cannot be used as a maintenance window because it has no end time";
-            return Err(from_cron(&fields).map_or_else(
-                || with_examples(why),
-                |window| format!("{why}: for a four-hour window, write '{window}'"),
-            ));
+            return Err(from_cron(&fields).map_or(ParseWindowError::Cron, |window| {
+                ParseWindowError::ConvertibleCron { window }
+            }));
         }
         let fields: Vec<_> = fields.into_iter().map(normalize_word).collect();
         let mut words = fields.iter().map(String::as_str).peekable();
         let days_word = words.next_if(|word| word.starts_with(char::is_alphabetic));
         let days = days_word.map_or(Ok([true; 7]), |word| {
-            parse_days(word).ok_or_else(|| {
-                with_examples(&format!(
-                    "{word:?} is not a valid list or range of weekdays"
-                ))
-            })
+            parse_days(word).ok_or_else(|| ParseWindowError::InvalidDays(word.to_owned()))
         })?;
         let times_word = words.next_if(|word| word.starts_with(|c: char| c.is_ascii_digit()));
         let (start, length) = times_word.map_or(Ok((0, MINUTES_PER_DAY)), |word| {
-            parse_time_range(word).ok_or_else(|| {
-                with_examples(&format!("{word:?} is not a valid time range (HH:MM-HH:MM)"))
-            })
+            parse_time_range(word).ok_or_else(|| ParseWindowError::InvalidTimes(word.to_owned()))
         })?;
         if days_word.or(times_word).is_none() {
-            return Err(with_examples(
-                "the maintenance window has neither days nor times",
-            ));
+            return Err(ParseWindowError::Empty);
         }
         let zone = words.next().unwrap_or("UTC");
         let offset = parse_utc_offset(zone).ok_or_else(|| {
-            let why =
-                format!("{zone:?} is not a UTC offset, and time zone names are not supported");
             if !zone
                 .chars()
                 .all(|c| c.is_ascii_alphabetic() || "/_-".contains(c))
             {
-                return with_examples(&why);
+                return ParseWindowError::InvalidOffset(zone.to_owned());
             }
             let window = days_word
                 .into_iter()
                 .chain(times_word)
                 .collect::<Vec<_>>()
                 .join(" ");
-            format!(
-                "{why}: to give the maintenance window that time zone's current UTC offset, write \"{window} $(TZ={zone} date +%z)\""
-            )
+            ParseWindowError::NamedTimeZone {
+                zone: zone.to_owned(),
+                window,
+            }
         })?;
         if let Some(word) = words.next() {
-            return Err(with_examples(&format!(
-                "unexpected {word:?} at the end of the maintenance window"
-            )));
+            return Err(ParseWindowError::TrailingWord(word.to_owned()));
         }
         let text = days_word
             .into_iter()
@@ -394,7 +377,7 @@ mod tests {
             ("22:00-06:00 ä", "time zone names are not supported"),
             ("Sat 1-2 UTC Sun", "at the end of the maintenance window"),
         ] {
-            let error = text.parse::<MaintenanceWindow>().unwrap_err();
+            let error = text.parse::<MaintenanceWindow>().unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

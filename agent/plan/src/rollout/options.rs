@@ -154,17 +154,14 @@ impl MaxUnavailable {
 }
 
 impl FromStr for MaxUnavailable {
-    type Err = String;
+    type Err = ParseMaxUnavailableError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseMaxUnavailableError> {
         let percent = text.strip_suffix('%');
         match percent.unwrap_or(text).parse() {
             Ok(number @ 1..=100) if percent.is_some() => Ok(Self::Percent(number)),
             Ok(number @ 1..=100) => Ok(Self::Count(number)),
-            _ => Err(
-                "expected a number of workers from 1 to 100, or a percentage such as 10%"
-                    .to_owned(),
-            ),
+            _ => Err(ParseMaxUnavailableError),
         }
     }
 }
@@ -183,9 +180,9 @@ impl fmt::Display for MaxUnavailable {
 macro_rules! as_text {
     ($($kind:ty),+) => {$(
         impl TryFrom<String> for $kind {
-            type Error = String;
+            type Error = <Self as FromStr>::Err;
 
-            fn try_from(text: String) -> Result<Self, String> {
+            fn try_from(text: String) -> Result<Self, Self::Error> {
                 text.parse()
             }
         }
@@ -199,6 +196,11 @@ macro_rules! as_text {
 }
 
 as_text!(MaxUnavailable, RolloutGate, MaintenanceWindow);
+
+/// The text is not a [`MaxUnavailable`] limit.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected a number of workers from 1 to 100, or a percentage such as 10%")]
+pub struct ParseMaxUnavailableError;
 
 #[cfg(test)]
 mod tests {

@@ -270,20 +270,18 @@ impl MachineProgress {
 impl Rollout {
     /// Parses a rollout record from JSON. Fails if the record is corrupt or its format is newer
     /// than this agent supports.
-    pub fn from_json(text: &str) -> Result<Self, String> {
+    pub fn from_json(text: &str) -> Result<Self, ParseRolloutError> {
         #[derive(Deserialize)]
         struct FormatHeader {
             format: u32,
         }
-        let damaged = |e: serde_json::Error| format!("the rollout record is corrupt: {e}");
+        let damaged = |error| ParseRolloutError::Corrupt { error };
         match serde_json::from_str::<FormatHeader>(text)
             .map_err(damaged)?
             .format
         {
             1..=LATEST_FORMAT => serde_json::from_str(text).map_err(damaged),
-            other => Err(format!(
-                "the rollout record has format {other}, which only a newer release than this machine's can read"
-            )),
+            other => Err(ParseRolloutError::UnsupportedFormat { format: other }),
         }
     }
 
@@ -392,4 +390,15 @@ pub(super) fn summarize_names<'a>(names: impl IntoIterator<Item = &'a str>) -> S
         }
         _ => names.join(", "),
     }
+}
+
+/// The stored rollout record cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseRolloutError {
+    #[error("the rollout record is corrupt: {error}")]
+    Corrupt { error: serde_json::Error },
+    #[error(
+        "the rollout record has format {format}, which only a newer release than this machine's can read"
+    )]
+    UnsupportedFormat { format: u32 },
 }

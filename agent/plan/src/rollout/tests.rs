@@ -100,7 +100,7 @@ fn rollout_of_200_machines_never_exceeds_max_unavailable() {
             );
         }
         let text = serde_json::to_string(&world.record).unwrap();
-        assert_eq!(Rollout::from_json(&text).as_ref(), Ok(&world.record));
+        assert_eq!(Rollout::from_json(&text).unwrap(), world.record);
     }
 }
 
@@ -231,6 +231,7 @@ fn rollback_stops_the_rollout_until_the_operator_retries() {
         world
             .control(RESUME)
             .unwrap_err()
+            .to_string()
             .contains("cannot skip a failed control plane or etcd machine (cp1)")
     );
 
@@ -478,6 +479,7 @@ fn pause_lets_upgrades_finish_and_abort_cancels_drains() {
         world
             .control(RESUME)
             .unwrap_err()
+            .to_string()
             .contains("is already aborted")
     );
 }
@@ -594,11 +596,13 @@ fn rollout_record_format_1_stays_readable() {
     assert!(
         Rollout::from_json(r#"{"format":3}"#)
             .unwrap_err()
+            .to_string()
             .contains("newer release")
     );
     assert!(
         Rollout::from_json(r#"{"format":1}"#)
             .unwrap_err()
+            .to_string()
             .contains("corrupt")
     );
 }

@@ -4,6 +4,8 @@
 
 use std::io;
 
+use super::SnapshotError;
+
 /// The length of a bbolt page header, which has the page's ID, type, element count and overflow
 /// page count.
 const PAGE_HEADER_LEN: usize = 16;
@@ -58,7 +60,7 @@ struct Database<R> {
 pub fn for_each_change(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
     mut visit: impl FnMut(KeyChange<'_>),
-) -> Result<(), String> {
+) -> Result<(), SnapshotError> {
     each_in_bucket(read, "key", &mut |offset, _, revision, value| {
         let deleted = revision.len() == TOMBSTONE_KEY_LEN;
         let (key, from, value) = parse_key_value(value)?;
@@ -75,7 +77,7 @@ pub fn for_each_change(
 /// none yet.
 pub fn read_etcd_cluster_version(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, SnapshotError> {
     let mut version = None;
     each_in_bucket(read, "cluster", &mut |_, _, key, value| {
         if key == b"clusterVersion" {
@@ -90,7 +92,7 @@ fn each_in_bucket(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
     bucket: &str,
     visit: &mut ElementVisitor<'_>,
-) -> Result<(), String> {
+) -> Result<(), SnapshotError> {
     let (mut database, root) = Database::open(read)?;
     let mut found = None;
     database.walk_tree(root, 0, &mut |offset, flags, name, value| {
@@ -99,8 +101,9 @@ fn each_in_bucket(
         }
         Some(())
     })?;
-    let (offset, header) =
-        found.ok_or_else(|| format!("the etcd database has no bucket `{bucket}`"))?;
+    let (offset, header) = found.ok_or_else(|| SnapshotError::MissingBucket {
+        bucket: bucket.to_owned(),
+    })?;
     match u64_at(&header, 0) {
         // A small bucket is stored inline, after its header.
         Some(0) => {
@@ -121,7 +124,7 @@ type ElementVisitor<'a> = dyn FnMut(u64, u32, &[u8], &[u8]) -> Option<()> + 'a;
 
 impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
     /// Opens the database and returns it with the ID of its root page.
-    fn open(mut read: R) -> Result<(Self, u64), String> {
+    fn open(mut read: R) -> Result<(Self, u64), SnapshotError> {
         let mut newest: Option<(MetaPage, u64)> = None;
         // There are two meta pages. Use the newer one unless it was only partly written.
         for offset in [0].into_iter().chain(PAGE_SIZE_BITS.map(|bits| 1 << bits)) {
@@ -135,7 +138,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
                 newest = Some((meta, size));
             }
         }
-        let (meta, size) = newest.ok_or("the file is not an etcd database")?;
+        let (meta, size) = newest.ok_or(SnapshotError::NotADatabase)?;
         let (pages, left) = (meta.pages, meta.pages);
         let database = Self {
             read,
@@ -151,7 +154,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
         page: u64,
         depth: usize,
         visit: &mut ElementVisitor<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), SnapshotError> {
         let corrupt = || corruption_error(&format!("page {page}"));
         if depth > MAX_TREE_DEPTH || page >= self.page_count {
             return Err(corrupt());
@@ -159,7 +162,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
         let offset = page.saturating_mul(self.page_size);
         let bytes = self
             .read_page(offset)
-            .map_err(|e| format!("cannot read page {page} of the etcd database: {e}"))?;
+            .map_err(|error| SnapshotError::ReadPage { page, error })?;
         match u16_at(&bytes, 8) {
             Some(LEAF_PAGE) => visit_leaf_elements(offset, &bytes, visit).ok_or_else(corrupt),
             Some(BRANCH_PAGE) => {
@@ -273,8 +276,10 @@ fn varint(message: &[u8], offset: &mut usize) -> Option<u64> {
     None
 }
 
-fn corruption_error(what: &str) -> String {
-    format!("the etcd database is corrupt: cannot parse {what}")
+fn corruption_error(what: &str) -> SnapshotError {
+    SnapshotError::Corrupt {
+        structure: what.to_owned(),
+    }
 }
 
 fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
@@ -403,7 +408,7 @@ mod tests {
             .ok_or_else(|| io::Error::other("unexpected end of file"))
     }
 
-    fn read(file: &[u8]) -> Result<Vec<(String, Option<usize>)>, String> {
+    fn read(file: &[u8]) -> Result<Vec<(String, Option<usize>)>, SnapshotError> {
         let mut all = Vec::new();
         for_each_change(
             |at, length| part(file, at, length),
@@ -436,7 +441,7 @@ mod tests {
         assert!(read(&database(7)).is_err());
         let mut cut = database(7);
         cut[SIZE + PAGE_HEADER_LEN + 20] ^= 1;
-        assert_eq!(read(&cut), read(&file));
+        assert_eq!(read(&cut).unwrap(), read(&file).unwrap());
     }
 
     #[test]

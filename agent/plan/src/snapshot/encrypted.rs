@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
+use super::SnapshotError;
 use super::database::for_each_change;
 
 /// The prefix of every value that Kubernetes encrypted. The provider and key name follow it.
@@ -31,7 +32,7 @@ pub struct EncryptedValue {
 /// the file.
 pub fn sample_encrypted_values(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
-) -> Result<Vec<EncryptedValue>, String> {
+) -> Result<Vec<EncryptedValue>, SnapshotError> {
     let (mut found, mut sequence) = (BTreeMap::new(), 0_u64);
     for_each_change(&mut read, |change| {
         sequence += 1;
@@ -67,8 +68,9 @@ pub fn sample_encrypted_values(
         budget = rest;
         chosen.push(EncryptedValue {
             name: name.to_owned(),
-            value: read(offset, length).map_err(|e| {
-                format!("cannot read the encrypted value of {name} from the etcd snapshot: {e}")
+            value: read(offset, length).map_err(|error| SnapshotError::ReadEncryptedValue {
+                name: name.to_owned(),
+                error,
             })?,
         });
     }

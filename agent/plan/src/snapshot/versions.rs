@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::SnapshotError;
 use super::database::{for_each_change, read_etcd_cluster_version};
 use crate::minor_versions::parse_minor_version;
 
@@ -23,7 +24,7 @@ pub struct SnapshotMinorVersions {
 /// given number of bytes at an offset of the file.
 pub fn read_snapshot_minor_versions(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
-) -> Result<SnapshotMinorVersions, String> {
+) -> Result<SnapshotMinorVersions, SnapshotError> {
     let etcd = read_etcd_cluster_version(&mut read)?;
     let mut location = None;
     for_each_change(&mut read, |change| {
@@ -32,9 +33,9 @@ pub fn read_snapshot_minor_versions(
         }
     })?;
     let config_map = location.map(|(offset, length)| read(offset, length));
-    let config_map = config_map.transpose().map_err(|error| {
-        format!("cannot read the kubeadm-config ConfigMap from the etcd database: {error}")
-    })?;
+    let config_map = config_map
+        .transpose()
+        .map_err(|error| SnapshotError::ReadKubeadmConfig { error })?;
     Ok(SnapshotMinorVersions {
         etcd: etcd.as_deref().and_then(parse_minor_version),
         kubernetes: config_map.as_deref().and_then(kubernetes_minor),

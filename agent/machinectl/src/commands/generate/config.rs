@@ -50,7 +50,9 @@ fn parse_nodes(args: &GenConfigArgs) -> Result<RequestedNodes, Failure> {
         ..RequestedNodes::default()
     };
     for (text, role) in control_planes.chain(etcd).chain(workers) {
-        let target: Target = text.parse().map_err(Failure::usage)?;
+        let target = text
+            .parse::<Target>()
+            .map_err(|e| Failure::usage(e.to_string()))?;
         let same_address =
             |node: &&ContextNode| target.name.is_some() && node.address == target.address();
         if let Some(other) = nodes.with_address.iter().find(same_address) {

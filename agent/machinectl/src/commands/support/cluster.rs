@@ -68,6 +68,21 @@ pub(super) struct CollectedClusterData {
     pub(super) missing: Vec<(String, String)>,
 }
 
+/// A kubectl command produced no usable output.
+#[derive(Debug, thiserror::Error)]
+enum KubectlError {
+    #[error("kubectl is not installed on this computer")]
+    NotInstalled,
+    #[error("cannot start kubectl: {}", describe_io_error(.error))]
+    Spawn { error: std::io::Error },
+    #[error("kubectl: {}", .stderr.trim())]
+    Failed { stderr: String },
+    #[error("kubectl: {}", describe_io_error(.error))]
+    Wait { error: std::io::Error },
+    #[error("kubectl did not finish within {}", time::format_duration(*.limit))]
+    Timeout { limit: Duration },
+}
+
 /// Runs the kubectl queries with a kubeconfig from a control plane. The kubeconfig expires after
 /// ten minutes and is not added to the archive.
 pub(super) async fn collect_cluster_data(
@@ -103,10 +118,12 @@ pub(super) async fn collect_cluster_data(
             Ok(text) => collected.files.push((name.to_owned(), text)),
             // If the first query fails, the others would fail too, each only after its timeout.
             Err(why) if collected.files.is_empty() => {
-                collected.missing.push(("all data".to_owned(), why));
+                collected
+                    .missing
+                    .push(("all data".to_owned(), why.to_string()));
                 return collected;
             }
-            Err(why) => collected.missing.push((name.to_owned(), why)),
+            Err(why) => collected.missing.push((name.to_owned(), why.to_string())),
         }
     }
     collected
@@ -140,7 +157,7 @@ async fn run_kubectl(
     kubeconfig: &Path,
     arguments: &[&str],
     limit: Duration,
-) -> Result<String, String> {
+) -> Result<String, KubectlError> {
     let mut kubectl = Command::new("kubectl");
     kubectl
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
@@ -151,24 +168,21 @@ async fn run_kubectl(
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     let mut child = kubectl.spawn().map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => "kubectl is not installed on this computer".to_owned(),
-        _ => format!("cannot start kubectl: {}", describe_io_error(&error)),
+        std::io::ErrorKind::NotFound => KubectlError::NotInstalled,
+        _ => KubectlError::Spawn { error },
     })?;
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let finished = async {
         let (text, errors) = tokio::join!(read_limited(out), read_limited(err));
         match child.wait().await {
             Ok(status) if status.success() => Ok(text),
-            Ok(_) => Err(format!("kubectl: {}", errors.trim())),
-            Err(error) => Err(format!("kubectl: {}", describe_io_error(&error))),
+            Ok(_) => Err(KubectlError::Failed { stderr: errors }),
+            Err(error) => Err(KubectlError::Wait { error }),
         }
     };
     match tokio::time::timeout(limit, finished).await {
         Ok(finished) => finished,
-        Err(_) => Err(format!(
-            "kubectl did not finish within {}",
-            time::format_duration(limit)
-        )),
+        Err(_) => Err(KubectlError::Timeout { limit }),
     }
 }
 

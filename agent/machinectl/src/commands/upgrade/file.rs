@@ -146,8 +146,8 @@ fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
         ));
     }
     // The signature is not checked here; each machine verifies it.
-    let manifest =
-        ReleaseManifest::parse(&metadata.manifest).map_err(|why| invalid_release(path, &why))?;
+    let manifest = ReleaseManifest::parse(&metadata.manifest)
+        .map_err(|why| invalid_release(path, &why.to_string()))?;
     let mut parts = Vec::new();
     for part in &manifest.parts {
         let entry_of_part = found.iter().find(|(name, at, size)| {

@@ -31,7 +31,7 @@ pub(in crate::api) async fn etcd_status(
     let etcd = control
         .observe_etcd()
         .await
-        .map_err(Status::failed_precondition)?;
+        .map_err(|e| Status::failed_precondition(e.to_string()))?;
     let findings = etcd.findings().into_iter().map(|finding| v1::EtcdFinding {
         cause: finding.cause,
         next_step: finding.next,
@@ -49,6 +49,19 @@ pub(in crate::api) async fn etcd_status(
             .map(member_status_to_proto)
             .collect(),
     })
+}
+
+/// The defragmentation of an etcd member stopped.
+#[derive(Debug, thiserror::Error)]
+enum DefragmentError {
+    #[error(transparent)]
+    Control(#[from] anyhow::Error),
+    #[error("the client that requested the etcd defragmentation has disconnected")]
+    ClientDisconnected,
+    #[error("{why}")]
+    Unhealthy { why: String },
+    #[error("cannot read the database size for defragmentation: the etcd member is not responding")]
+    MemberNotResponding,
 }
 
 fn member_status_to_proto(observed: ObservedMember) -> v1::EtcdMemberStatus {
@@ -105,7 +118,7 @@ pub(in crate::api) async fn list_or_disarm_alarms(
         }
         for (id, _, alarm) in &active_alarms {
             let disarmed = control.disarm_alarm(*id, alarm.clone()).await;
-            disarmed.map_err(Status::unavailable)?;
+            disarmed.map_err(|e| Status::unavailable(e.to_string()))?;
         }
     }
     let alarms = active_alarms
@@ -186,21 +199,19 @@ async fn defragment_member<F>(
     member: &EtcdMember,
     force: bool,
     send_progress: &impl Fn(String) -> F,
-) -> Result<(), String>
+) -> Result<(), DefragmentError>
 where
     F: Future<
         Output = Result<(), mpsc::error::SendError<Result<v1::EtcdDefragmentResponse, Status>>>,
     >,
 {
-    let disconnected =
-        "the client that requested the etcd defragmentation has disconnected".to_owned();
     // The leader may have changed since the members were listed.
     if let Some(next) = control.replace_leader(member.clone()).await?
         && send_progress(format!("transferred leadership to {next}"))
             .await
             .is_err()
     {
-        return Err(disconnected);
+        return Err(DefragmentError::ClientDisconnected);
     }
     let before = db_size_if_healthy(control, member, force).await?;
     if send_progress(format!(
@@ -209,7 +220,7 @@ where
     .await
     .is_err()
     {
-        return Err(disconnected);
+        return Err(DefragmentError::ClientDisconnected);
     }
     control.defragment(member.clone()).await?;
     let after = db_size_if_healthy(control, member, force).await?;
@@ -226,20 +237,19 @@ async fn db_size_if_healthy(
     control: &dyn NodeControl,
     member: &EtcdMember,
     force: bool,
-) -> Result<u64, String> {
+) -> Result<u64, DefragmentError> {
     let etcd = control.observe_etcd().await?;
     if let Some(why) = health_problem(&etcd).filter(|_| !force) {
-        return Err(why);
+        return Err(DefragmentError::Unhealthy { why });
     }
     let observed = etcd
         .members
         .iter()
         .find(|observed| observed.member.id == member.id);
     let report = observed.and_then(|observed| observed.told.seen());
-    report.map(|report| report.db_bytes).ok_or_else(|| {
-        "cannot read the database size for defragmentation: the etcd member is not responding"
-            .to_owned()
-    })
+    report
+        .map(|report| report.db_bytes)
+        .ok_or(DefragmentError::MemberNotResponding)
 }
 
 // Returns the first health problem. A NOSPACE alarm does not count, because defragmentation is its
@@ -302,7 +312,7 @@ async fn observe_serving_etcd(control: &dyn NodeControl) -> Result<ObservedEtcdC
     let etcd = control
         .observe_etcd()
         .await
-        .map_err(Status::failed_precondition)?;
+        .map_err(|e| Status::failed_precondition(e.to_string()))?;
     match &etcd.read {
         Probe::Unreadable(why) => Err(Status::unavailable(format!(
             "etcd is not serving requests: {why}"

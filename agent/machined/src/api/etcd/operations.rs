@@ -47,7 +47,7 @@ pub(in crate::api) async fn check_leave_or_discard_data(
     let survey = control
         .survey_for_recovery()
         .await
-        .map_err(Status::failed_precondition)?;
+        .map_err(|e| Status::failed_precondition(e.to_string()))?;
     let own = |members: &[EtcdMember]| {
         let is =
             |m: &&EtcdMember| Some(m.id) == survey.own_id || m.peer_urls.contains(&survey.peer_url);
@@ -80,7 +80,10 @@ pub(in crate::api) async fn check_leave_or_discard_data(
         }
         return Ok(EtcdOperationKind::Discard);
     }
-    let members = control.list_members().await.map_err(Status::unavailable)?;
+    let members = control
+        .list_members()
+        .await
+        .map_err(|e| Status::unavailable(e.to_string()))?;
     let id = own(&members).ok_or_else(|| {
         Status::failed_precondition("this machine is not an etcd member, so it cannot leave etcd")
     })?;
@@ -107,7 +110,7 @@ pub(in crate::api) async fn check_can_cancel_operation(
     let survey = control
         .survey_for_recovery()
         .await
-        .map_err(Status::unavailable)?;
+        .map_err(|e| Status::unavailable(e.to_string()))?;
     let elsewhere = control.list_members_via_peer().await;
     let is_removed =
         |members: &Vec<EtcdMember>| !members.iter().any(|m| Some(m.id) == survey.own_id);
@@ -134,7 +137,7 @@ async fn check_can_discard(
         None => control
             .acquire_maintenance_lock(LockPurpose::Leave)
             .await
-            .map_err(Status::failed_precondition),
+            .map_err(|e| Status::failed_precondition(e.to_string())),
     }
 }
 
@@ -149,7 +152,7 @@ pub(in crate::api) async fn plan_recovery(
     let survey = control
         .survey_for_recovery()
         .await
-        .map_err(Status::failed_precondition)?;
+        .map_err(|e| Status::failed_precondition(e.to_string()))?;
     let foreign_warning = survey
         .is_from_other_cluster(&options.authorities)
         .then_some(FOREIGN_SNAPSHOT_WARNING);

@@ -87,7 +87,7 @@ impl MachineHandler {
                 .control
                 .forfeit_leadership()
                 .await
-                .map_err(Status::unavailable)
+                .map_err(|e| Status::unavailable(e.to_string()))
         };
         let result = forfeited.await;
         let record = AuditRecord::new(&peer, "EtcdForfeitLeadership");
@@ -140,7 +140,7 @@ impl MachineHandler {
             let cleared = document::run_blocking(move || ledger.cancel_etcd_operation()).await?;
             cleared.map_err(|e| convert::ledger_error_status(&e))?;
             let cancelled = self.parts.control.cancel_bootstrap().await;
-            cancelled.map_err(Status::unavailable)
+            cancelled.map_err(|e| Status::unavailable(e.to_string()))
         };
         let result = cleared.await;
         let record = AuditRecord::new(&peer, "EtcdJoin");

@@ -1,6 +1,7 @@
 //! Handlers that report and upgrade the minor versions of Kubernetes and etcd. An upgrade is stored
 //! in the ledger and carried out by the reconciler.
 
+use anyhow::anyhow;
 use machine_config::{KubernetesVersion, minor_upgrade_problems};
 use machine_node::boot;
 use machine_node::ledger::ConfigEntry;
@@ -48,7 +49,8 @@ impl MachineHandler {
         peer: &Peer,
         request: v1::RaiseMinorRequest,
     ) -> Result<v1::RaiseMinorResponse, Status> {
-        let (upgrade, mode) = parse_request(&request).map_err(Status::invalid_argument)?;
+        let (upgrade, mode) =
+            parse_request(&request).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let (ledger, control) = (&self.parts.ledger, &self.parts.control);
         let entry = ledger.active_config().ok_or_else(|| {
             Status::failed_precondition(
@@ -88,7 +90,7 @@ impl MachineHandler {
             match control
                 .ensure_fresh_backup()
                 .await
-                .map_err(Status::unavailable)?
+                .map_err(|e| Status::unavailable(e.to_string()))?
             {
                 Ok(true) => {}
                 Ok(false) => {
@@ -132,7 +134,7 @@ impl MachineHandler {
                     .control
                     .minor_upgrade_blockers(from, upgrade.minor)
                     .await
-                    .map_err(Status::unavailable)?,
+                    .map_err(|e| Status::unavailable(e.to_string()))?,
             );
         }
         Ok(found)
@@ -208,22 +210,22 @@ impl MachineHandler {
     }
 }
 
-fn parse_request(request: &v1::RaiseMinorRequest) -> Result<(MinorUpgrade, v1::RaiseMode), String> {
+fn parse_request(request: &v1::RaiseMinorRequest) -> anyhow::Result<(MinorUpgrade, v1::RaiseMode)> {
     let part = request
         .part
         .parse()
-        .map_err(|why| format!("invalid value for part: {why}"))?;
+        .map_err(|why| anyhow!("invalid value for part: {why}"))?;
     let minor = u8::try_from(request.minor).map_err(|_| {
-        format!(
+        anyhow!(
             "the requested minor version is out of range: minor is {}, but the maximum is {}",
             request.minor,
             u8::MAX
         )
     })?;
     match request.mode() {
-        v1::RaiseMode::Unspecified => Err(
-            "invalid minor version upgrade request: mode must be ASK, PREPARE or RAISE".to_owned(),
-        ),
+        v1::RaiseMode::Unspecified => Err(anyhow!(
+            "invalid minor version upgrade request: mode must be ASK, PREPARE or RAISE"
+        )),
         mode => Ok((
             MinorUpgrade {
                 part,

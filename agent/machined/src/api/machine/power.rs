@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use machine_node::time::now_ms;
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
 use machine_plan::reset::ExtraWipeTargets;
@@ -101,11 +102,11 @@ impl MachineHandler {
             parts
                 .operations
                 .submit(operation)
-                .map_err(|other| in_progress_message(&other))
+                .map_err(|other| anyhow!(in_progress_message(&other.id)))
         };
         let stored = stored.await;
         parts.wake.wake();
-        if let (true, Ok(id)) = (force, stored.clone()) {
+        if let (true, Ok(id)) = (force, stored.as_ref().cloned()) {
             let control = Arc::clone(&parts.control);
             tokio::spawn(async move {
                 // Take the lock if possible, but go down regardless. A failure to go down is
@@ -128,11 +129,10 @@ impl MachineHandler {
         id: &str,
     ) -> Result<String, Status> {
         let cancelled = match self.parts.operations.current_operation() {
-            None => Err(
+            None => Err(anyhow!(
                 "nothing to cancel: no reboot, shutdown, upgrade or reset is in progress"
-                    .to_owned(),
-            ),
-            Some(open) if !id.is_empty() && open.id != id => Err(format!(
+            )),
+            Some(open) if !id.is_empty() && open.id != id => Err(anyhow!(
                 "cannot cancel operation {id}: the operation in progress is {}",
                 open.id
             )),
@@ -154,9 +154,9 @@ impl MachineHandler {
     pub(super) async fn audit_operation(
         &self,
         record: AuditRecord,
-        id: Result<String, String>,
+        id: anyhow::Result<String>,
     ) -> Result<String, Status> {
-        let id = id.map_err(Status::failed_precondition);
+        let id = id.map_err(|e| Status::failed_precondition(e.to_string()));
         let record = match &id {
             Ok(id) => record.with_object(id.clone()),
             Err(status) => record.with_error(status),

@@ -1,6 +1,7 @@
 //! Handlers for `Reset` and `DeleteNode`. All preflight checks run before the reset operation is
 //! stored.
 
+use anyhow::anyhow;
 use machine_node::ledger::BootstrapState;
 use machine_plan::machine_operation::MachineOperationKind;
 use machine_plan::membership::{EtcdMember, removal_refusal};
@@ -107,7 +108,7 @@ impl MachineHandler {
                 response.refused.extend(
                     self.etcd_reset_blockers(leaves)
                         .await
-                        .unwrap_or_else(|why| vec![why]),
+                        .unwrap_or_else(|why| vec![why.to_string()]),
                 );
             }
         }
@@ -116,7 +117,7 @@ impl MachineHandler {
             (true, _) => {}
             (false, true) => response.order = self.submit_operation(record, operation).await?,
             (false, false) => drop(
-                self.audit_operation(record, Err(response.refused.join("; ")))
+                self.audit_operation(record, Err(anyhow!(response.refused.join("; "))))
                     .await,
             ),
         }
@@ -125,7 +126,7 @@ impl MachineHandler {
 
     /// Returns the reasons why this machine's etcd member may not leave the cluster or, if `leaves`
     /// is false, may not go down.
-    async fn etcd_reset_blockers(&self, leaves: bool) -> Result<Vec<String>, String> {
+    async fn etcd_reset_blockers(&self, leaves: bool) -> anyhow::Result<Vec<String>> {
         let control = &self.parts.control;
         let (survey, members) =
             futures_util::join!(control.survey_for_recovery(), control.list_members());
@@ -142,7 +143,7 @@ impl MachineHandler {
             }
             // A member that was already removed can learn that only from the other members.
             Err(why) => control.list_members_via_peer().await.map_err(|_| {
-                format!("cannot leave etcd: {why}; if the cluster no longer exists, use --force to skip this step")
+                anyhow!("cannot leave etcd: {why}; if the cluster no longer exists, use --force to skip this step")
             })?,
         };
         let is =
@@ -179,9 +180,11 @@ impl MachineHandler {
             .control
             .delete_node(request.name, request.order)
             .await;
-        self.audit_result(record, deleted.map_err(Status::failed_precondition), |()| {
-            None
-        })
+        self.audit_result(
+            record,
+            deleted.map_err(|e| Status::failed_precondition(e.to_string())),
+            |()| None,
+        )
         .await
     }
 }

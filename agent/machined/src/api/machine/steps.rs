@@ -72,7 +72,7 @@ impl MachineHandler {
                 .control
                 .check_can_bootstrap()
                 .await
-                .map_err(Status::failed_precondition)?;
+                .map_err(|e| Status::failed_precondition(e.to_string()))?;
         }
         let name = by.to_owned();
         let operation = document::run_blocking(move || ledger.request_bootstrap(&name))
@@ -111,7 +111,7 @@ impl MachineHandler {
                 }
             });
         } else if let Err(why) = control.restart_service(name).await {
-            let status = Status::failed_precondition(why);
+            let status = Status::failed_precondition(why.to_string());
             self.parts
                 .audit
                 .log_best_effort(record.with_error(&status))
@@ -128,7 +128,7 @@ impl MachineHandler {
             .control
             .list_services()
             .await
-            .map_err(Status::unavailable)?;
+            .map_err(|e| Status::unavailable(e.to_string()))?;
         if services.iter().any(|service| service.name == name) {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! Handlers for the OS upgrade and rollback RPCs. The agent receives and verifies a release; a
 //! separate systemd unit writes it to the inactive slot (see `machine_node::upgrade::release`).
 
+use anyhow::anyhow;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use machine_node::upgrade::release::{self, InstalledVersions};
@@ -105,7 +106,7 @@ impl MachineHandler {
                     .await?;
                 let mut progress = control.write_release();
                 while let Some(step) = progress.next().await {
-                    let step = step.map_err(Status::failed_precondition)?;
+                    let step = step.map_err(|e| Status::failed_precondition(e.to_string()))?;
                     let percent = RECEIVE_PROGRESS_PERCENT
                         + step.percent * (100 - RECEIVE_PROGRESS_PERCENT) / 100;
                     // Staging continues if the client has disconnected.
@@ -164,7 +165,8 @@ impl MachineHandler {
         let verified_manifest = signed
             .verify(&roots, system.min_keys_serial, &config_keys)
             .map_err(|e| refused(e.to_string()))?;
-        let manifest = ReleaseManifest::parse(verified_manifest).map_err(refused)?;
+        let manifest =
+            ReleaseManifest::parse(verified_manifest).map_err(|e| refused(e.to_string()))?;
         let pins = self.parts.ledger.pinned_versions();
         let context = PreflightContext {
             version: system.running,
@@ -281,7 +283,7 @@ impl MachineHandler {
         let system = self.parts.control.installed_versions();
         let mut response = v1::CheckRollbackResponse::default();
         match system.rollback_target_version() {
-            Err(reason) => response.unavailable = reason,
+            Err(reason) => response.unavailable = reason.to_string(),
             Ok(version) => {
                 response.version = version.to_string();
                 if system
@@ -316,10 +318,13 @@ impl MachineHandler {
         request: v1::UpgradeRequest,
     ) -> Result<String, Status> {
         let invalid = |why: String| Status::invalid_argument(why);
-        let version: OsVersion = request.version.parse().map_err(invalid)?;
+        let version = request
+            .version
+            .parse::<OsVersion>()
+            .map_err(|e| invalid(e.to_string()))?;
         let system = self.parts.control.installed_versions();
         let refused = match system.rollback_target_version() {
-            Err(reason) if request.rollback => Some(reason),
+            Err(reason) if request.rollback => Some(reason.to_string()),
             _ => self.refusal_to_boot(&system, version).await,
         };
         // A rollout stages its release again after every config change, which repeats this check.
@@ -330,7 +335,7 @@ impl MachineHandler {
         };
         let record = AuditRecord::new(peer, "Upgrade");
         if let Some(why) = refused {
-            return self.audit_operation(record, Err(why)).await;
+            return self.audit_operation(record, Err(anyhow!(why))).await;
         }
         let health = self.parts.control.health_snapshot().await;
         let drain_options = power::DrainOptions {

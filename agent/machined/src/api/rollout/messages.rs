@@ -1,7 +1,9 @@
 //! Converts rollouts and their options to and from protobuf messages.
 
+use std::fmt::Display;
 use std::str::FromStr;
 
+use anyhow::anyhow;
 use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::rollout::{MachineUpgradeState, Rollout, RolloutSettings, TargetMinorVersions};
 use machined_proto::v1;
@@ -9,14 +11,14 @@ use machined_proto::v1;
 use crate::rollout::requests::RolloutStartOutcome;
 
 /// Parses the options of a rollout request. Unset fields get their default values.
-pub(super) fn parse_options(request: &v1::RolloutOptions) -> Result<RolloutSettings, String> {
-    fn parse_all<T: FromStr<Err = String>>(
+pub(super) fn parse_options(request: &v1::RolloutOptions) -> anyhow::Result<RolloutSettings> {
+    fn parse_all<T: FromStr<Err: Display>>(
         field: &str,
         texts: &[String],
-    ) -> Result<Vec<T>, String> {
+    ) -> anyhow::Result<Vec<T>> {
         texts
             .iter()
-            .map(|text| text.parse().map_err(|why| format!("{field}: {why}")))
+            .map(|text| text.parse().map_err(|why| anyhow!("{field}: {why}")))
             .collect()
     }
     let default = RolloutSettings::default();
@@ -26,7 +28,7 @@ pub(super) fn parse_options(request: &v1::RolloutOptions) -> Result<RolloutSetti
             "" => default.max_unavailable,
             text => text
                 .parse()
-                .map_err(|why| format!("max_unavailable: {why}"))?,
+                .map_err(|why| anyhow!("max_unavailable: {why}"))?,
         },
         canary_seconds: request.canary_seconds,
         pause_seconds: request.pause_seconds,
@@ -43,13 +45,13 @@ pub(super) fn parse_options(request: &v1::RolloutOptions) -> Result<RolloutSetti
 pub(super) fn parse_target_minors(
     kubernetes: &str,
     etcd: &str,
-) -> Result<TargetMinorVersions, String> {
+) -> anyhow::Result<TargetMinorVersions> {
     let minor = |field: &str, component: VersionedComponent, text: &str| {
         (!text.is_empty())
             .then(|| {
                 component
                     .parse_minor(text)
-                    .map_err(|why| format!("{field}: {why}"))
+                    .map_err(|why| anyhow!("{field}: {why}"))
             })
             .transpose()
     };
@@ -148,8 +150,8 @@ mod tests {
     #[test]
     fn omitted_rollout_options_get_defaults_and_set_options_round_trip() {
         assert_eq!(
-            parse_options(&v1::RolloutOptions::default()),
-            Ok(RolloutSettings::default())
+            parse_options(&v1::RolloutOptions::default()).unwrap(),
+            RolloutSettings::default()
         );
         let record = Rollout::from_json(include_str!(
             "../../../../plan/src/rollout/tests/format-1.json"
@@ -157,11 +159,19 @@ mod tests {
         .unwrap();
         let shown = rollout_summary_to_proto(&record);
         assert_eq!((shown.done, shown.total, shown.next.as_str()), (1, 7, ""));
-        assert_eq!(parse_options(&shown.options.unwrap()), Ok(record.options));
+        assert_eq!(
+            parse_options(&shown.options.unwrap()).unwrap(),
+            record.options
+        );
         let wrong = v1::RolloutOptions {
             hours: vec!["nights".to_owned()],
             ..Default::default()
         };
-        assert!(parse_options(&wrong).unwrap_err().starts_with("hours: "));
+        assert!(
+            parse_options(&wrong)
+                .unwrap_err()
+                .to_string()
+                .starts_with("hours: ")
+        );
     }
 }

@@ -171,7 +171,7 @@ impl BackupDirectory {
         let left = file.metadata().await?.len();
         let chunks = futures_util::stream::try_unfold((file, left), async |(mut file, left)| {
             let mut chunk = vec![0; CHUNK_SIZE];
-            let read = file.read(&mut chunk).await.map_err(|e| e.to_string())?;
+            let read = file.read(&mut chunk).await?;
             chunk.truncate(read);
             let left = left.saturating_sub(read as u64);
             Ok((read > 0).then_some(((chunk, left), (file, left))))

@@ -12,7 +12,8 @@ use machine_plan::membership::MemberId;
 use machine_plan::observed::Probe;
 
 use super::EtcdClient;
-use super::connection::{RequestErrorMessage, describe_error, with_timeout};
+use super::connection::with_timeout;
+use crate::etcd::EtcdError;
 
 /// The etcd key of the backup record.
 pub(super) const BACKUP_RECORD_KEY: &str = "/machined/v1/backup";
@@ -30,7 +31,7 @@ impl EtcdClient {
         addresses: &BTreeSet<IpAddr>,
         taking: BackupInProgress,
         expected_revision: i64,
-    ) -> Result<Option<Option<LastBackup>>, RequestErrorMessage> {
+    ) -> Result<Option<Option<LastBackup>>, EtcdError> {
         let voter = self.connect_to_voter(addresses).await?;
         let last = match voter.backup {
             Probe::Seen(observed) if observed.revision == expected_revision => observed.record.last,
@@ -54,13 +55,13 @@ impl EtcdClient {
         addresses: &BTreeSet<IpAddr>,
         member: MemberId,
         last: Option<LastBackup>,
-    ) -> Result<(), RequestErrorMessage> {
+    ) -> Result<(), EtcdError> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let voter = self.connect_to_voter(addresses).await?;
             let (before, expected_revision) = match voter.backup {
                 Probe::Seen(observed) => (Some(observed.record), observed.revision),
                 Probe::Absent => (None, 0),
-                Probe::Unreadable(why) => return Err(why),
+                Probe::Unreadable(why) => return Err(EtcdError::UnreadableBackupRecord { why }),
             };
             let (stored_last, taking) = before.map_or((None, None), |it| (it.last, it.taking));
             let record = SharedBackupRecord {
@@ -72,7 +73,7 @@ impl EtcdClient {
                 return Ok(());
             }
         }
-        Err("other machines keep changing the backup record in etcd".to_owned())
+        Err(EtcdError::BackupRecordContended)
     }
 }
 
@@ -80,7 +81,7 @@ async fn compare_and_swap(
     client: &mut etcd_client::Client,
     record: &SharedBackupRecord,
     expected_revision: i64,
-) -> Result<bool, RequestErrorMessage> {
+) -> Result<bool, EtcdError> {
     let txn = Txn::new()
         // A missing key has revision 0.
         .when([Compare::mod_revision(
@@ -89,9 +90,7 @@ async fn compare_and_swap(
             expected_revision,
         )])
         .and_then([TxnOp::put(BACKUP_RECORD_KEY, record.to_bytes()?, None)]);
-    let response = with_timeout(client.txn(txn))
-        .await
-        .map_err(describe_error)?;
+    let response = with_timeout(client.txn(txn)).await?;
     Ok(response.succeeded())
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use etcd_client::{Client, Compare, CompareOp, PutOptions, Txn, TxnOp};
 use tokio::time::Instant;
 
-use super::connection::{RequestErrorMessage, with_timeout};
+use super::connection::with_timeout;
+use crate::etcd::EtcdError;
 
 /// The lock's etcd key. Its value is the peer URL or the ID of the member that is being changed.
 const CHANGE_LOCK_KEY: &str = "/machined/v1/change";
@@ -27,10 +28,7 @@ impl MemberChangeLock {
     /// Waits for the lock and takes it. If etcd rejects the write, as it does while it is full or
     /// corrupt, the caller continues without the lock, because a membership change may be needed to
     /// repair the cluster.
-    pub(super) async fn acquire(
-        client: &mut Client,
-        subject: &str,
-    ) -> Result<Self, RequestErrorMessage> {
+    pub(super) async fn acquire(client: &mut Client, subject: &str) -> Result<Self, EtcdError> {
         let Ok(lease) = with_timeout(client.lease_grant(LEASE_SECONDS, None)).await else {
             return Ok(Self(None));
         };
@@ -49,7 +47,7 @@ impl MemberChangeLock {
                 }
                 Ok(_) => {
                     change.release(client).await;
-                    return Err("another machine is changing etcd's membership".to_owned());
+                    return Err(EtcdError::MembershipChangeInProgress);
                 }
                 Err(_) => {
                     change.release(client).await;

@@ -18,21 +18,15 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
 use super::EtcdClient;
+use crate::etcd::EtcdError;
 use crate::kube::{ClientIdentity, client_tls_config};
 
 /// The timeout for connecting to a member, and for each request.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Part of etcd's error when its database has reached its quota.
-const ERR_NO_SPACE: &str = "database space exceeded";
-const NO_SPACE_HINT: &str = "to free space in etcd's full database, run machinectl etcd defrag, then machinectl etcd alarm disarm";
-
-/// The error message of a failed etcd connection or request.
-pub(super) type RequestErrorMessage = String;
-
 impl EtcdClient {
     /// Opens a new connection to the member at `ip`. Error messages start with the address.
-    pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, RequestErrorMessage> {
+    pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, EtcdError> {
         let connected = async {
             let tls = self.tls_config()?;
             let stream = async {
@@ -42,7 +36,7 @@ impl EtcdClient {
                     .connect(ServerName::from(ip), tcp)
                     .await
             };
-            let stream = stream.await.map_err(|e| e.to_string())?;
+            let stream = stream.await?;
             let once = Mutex::new(Some(TokioIo::new(stream)));
             let connector = tower::service_fn(move |_: http::Uri| {
                 let stream = once.lock().ok().and_then(|mut once| once.take());
@@ -51,15 +45,18 @@ impl EtcdClient {
             let channel = Endpoint::from_static("http://etcd")
                 .connect_with_connector(connector)
                 .await
-                .map_err(|e| crate::error::format_error_chain(&e))?;
+                .map_err(EtcdError::Transport)?;
             let channel = etcd_client::Channel::Tonic(channel);
             let client = Client::from_channel(channel, None).await;
-            client.map(Box::new).map_err(describe_error)
+            client.map(Box::new).map_err(EtcdError::from)
         };
         let result = tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(connected)).await;
-        let result = result
-            .unwrap_or_else(|_| Err(format!("no response within {} s", MEMBER_TIMEOUT.as_secs())));
-        result.map_err(|why| format!("{ip}: {why}"))
+        let result = result.unwrap_or_else(|_| {
+            Err(EtcdError::Timeout {
+                seconds: MEMBER_TIMEOUT.as_secs(),
+            })
+        });
+        result.map_err(|e| EtcdError::at_member(ip, e))
     }
 
     /// Whether a voter at one of these addresses completes a linearizable read, which requires
@@ -101,11 +98,11 @@ impl EtcdClient {
         exists("ca.crt") && own.iter().all(|name| exists(name))
     }
 
-    fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, RequestErrorMessage> {
+    fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, EtcdError> {
         let read = |name: &str| {
             let path = self.pki.join(name);
             std::fs::read_to_string(&path)
-                .map_err(|e| format!("cannot read {}: {e}", path.display()))
+                .map_err(|error| EtcdError::ReadCredentials { path, error })
         };
         let identity = ClientIdentity {
             certificate: read(&format!("{}.crt", self.cert_name))?,
@@ -126,23 +123,6 @@ pub(super) async fn with_timeout<T>(
         let why = format!("no response within {} s", MEMBER_TIMEOUT.as_secs());
         Err(etcd_client::Error::Internal(why))
     })
-}
-
-/// Converts an etcd client error to a message, and adds a hint if the database is full.
-pub(super) fn describe_error(error: etcd_client::Error) -> RequestErrorMessage {
-    match error {
-        etcd_client::Error::GRpcStatus(status) if status.message().contains(ERR_NO_SPACE) => {
-            format!("{}: {NO_SPACE_HINT}", status.message())
-        }
-        etcd_client::Error::GRpcStatus(status) => status.message().to_owned(),
-        etcd_client::Error::Internal(why) => why,
-        other => other.to_string(),
-    }
-}
-
-/// Converts an etcd client error to a message that starts with the member's address.
-pub(super) fn describe_member_error(ip: IpAddr, error: etcd_client::Error) -> RequestErrorMessage {
-    format!("{ip}: {}", describe_error(error))
 }
 
 /// Whether a promotion failed because the member is already a voter. This matches the end of the

@@ -7,7 +7,8 @@ use machine_plan::observed::Probe;
 
 use super::EtcdClient;
 use super::change::MemberChangeLock;
-use super::connection::{describe_member_error, with_timeout};
+use super::connection::with_timeout;
+use crate::etcd::EtcdError;
 
 impl EtcdClient {
     /// If the local member is the leader, transfers leadership to the voter with the highest
@@ -19,7 +20,7 @@ impl EtcdClient {
         own: IpAddr,
         own_url: &str,
         force: bool,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, EtcdError> {
         // A member that does not respond soon loses leadership anyway.
         let Probe::Seen(members) = self.members(&[own].into()).await else {
             return Ok(None);
@@ -45,7 +46,7 @@ impl EtcdClient {
         if let Some(change) = change {
             change.release(&mut client).await;
         }
-        moved.map_err(|e| describe_member_error(own, e))?;
+        moved.map_err(|e| EtcdError::at_member(own, e))?;
         Ok(Some(next.display_name().to_owned()))
     }
 }

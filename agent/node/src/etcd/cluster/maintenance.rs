@@ -13,9 +13,10 @@ use machine_plan::etcd_health::{
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
 
-use super::connection::{RequestErrorMessage, describe_error, describe_member_error, with_timeout};
+use super::connection::with_timeout;
 use super::maintenance_lock::LOCK_KEY;
 use super::{EtcdClient, Voter, member_address};
+use crate::etcd::EtcdError;
 
 /// The timeout for compaction and defragmentation. Defragmentation takes a few seconds per
 /// gigabyte, during which the member serves no requests.
@@ -53,7 +54,7 @@ impl EtcdClient {
                     maintenance_lock,
                 };
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         // Without quorum, ask each member for its local member list and use the longest.
         let lists = join_all(addresses.iter().map(|ip| self.local_member_list(*ip))).await;
@@ -112,15 +113,14 @@ impl EtcdClient {
     // connection, whatever address it is listed under.
     async fn member_status(&self, member: &EtcdMember, voter: &Voter) -> Probe<StatusResponse> {
         let request = async {
-            let listed = member_address(member)
-                .ok_or("cannot query the etcd member's status: its address is unknown");
             let (ip, mut client) = if member.id == voter.id {
                 (voter.ip, voter.client.clone())
             } else {
-                (listed?, self.connect(listed?).await?)
+                let ip = member_address(member).ok_or(EtcdError::UnknownMemberAddress)?;
+                (ip, self.connect(ip).await?)
             };
             let status = with_timeout(client.status()).await;
-            let status = status.map_err(|e| describe_member_error(ip, e))?;
+            let status = status.map_err(|e| EtcdError::at_member(ip, e))?;
             // Detect an address that now belongs to a different member of the cluster.
             let responder = responder_id(&status);
             match voter
@@ -128,18 +128,18 @@ impl EtcdClient {
                 .iter()
                 .find(|m| m.id.0 == responder && m.id != member.id)
             {
-                Some(other) => Err(format!(
-                    "{ip}: a different etcd member, {}, responds at this address",
-                    other.display_name()
-                )),
+                Some(other) => Err(EtcdError::WrongMember {
+                    ip,
+                    name: other.display_name().to_owned(),
+                }),
                 None => Ok(status),
             }
         };
-        let status: Result<StatusResponse, RequestErrorMessage> = request.await;
+        let status: Result<StatusResponse, EtcdError> = request.await;
         match status {
             Ok(status) if responder_id(&status) == member.id.0 => Probe::Seen(status),
             Ok(_) => Probe::Absent,
-            Err(why) => Probe::Unreadable(why),
+            Err(why) => Probe::Unreadable(why.to_string()),
         }
     }
 
@@ -156,11 +156,9 @@ impl EtcdClient {
     /// Compacts etcd's history up to the current revision and returns that revision, so that
     /// defragmentation can free the space. The API server compacts every five minutes, but cannot
     /// while etcd rejects writes.
-    pub async fn compact(&self, addresses: &BTreeSet<IpAddr>) -> Result<i64, String> {
+    pub async fn compact(&self, addresses: &BTreeSet<IpAddr>) -> Result<i64, EtcdError> {
         let mut client = self.connect_to_voter(addresses).await?.client;
-        let revision = with_timeout(client.get(LOCK_KEY, None))
-            .await
-            .map_err(describe_error)?;
+        let revision = with_timeout(client.get(LOCK_KEY, None)).await?;
         let revision = revision.header().map_or(0, |header| header.revision());
         let options = CompactionOptions::new().with_physical();
         // Use the long timeout, because each member has to scan its whole database.
@@ -168,26 +166,25 @@ impl EtcdClient {
             tokio::time::timeout(MAINTENANCE_TIMEOUT, client.compact(revision, Some(options)))
                 .await;
         match done {
-            Ok(Err(e)) if !e.to_string().contains(ERR_COMPACTED) => Err(describe_error(e)),
+            Ok(Err(e)) if !e.to_string().contains(ERR_COMPACTED) => Err(e.into()),
             Ok(_) => Ok(revision),
-            Err(_) => Err(format!(
-                "etcd compaction did not finish within {} s",
-                MAINTENANCE_TIMEOUT.as_secs()
-            )),
+            Err(_) => Err(EtcdError::CompactionTimeout {
+                seconds: MAINTENANCE_TIMEOUT.as_secs(),
+            }),
         }
     }
 
     /// Defragments the member at `ip`, which returns its database's unused space to the file
     /// system.
-    pub async fn defragment(&self, ip: IpAddr) -> Result<(), String> {
+    pub async fn defragment(&self, ip: IpAddr) -> Result<(), EtcdError> {
         let mut client = self.connect(ip).await?;
         let done = tokio::time::timeout(MAINTENANCE_TIMEOUT, client.defragment()).await;
         match done {
-            Ok(done) => done.map(drop).map_err(|e| describe_member_error(ip, e)),
-            Err(_) => Err(format!(
-                "{ip}: defragmentation did not finish within {} s",
-                MAINTENANCE_TIMEOUT.as_secs()
-            )),
+            Ok(done) => done.map(drop).map_err(|e| EtcdError::at_member(ip, e)),
+            Err(_) => Err(EtcdError::DefragmentationTimeout {
+                ip,
+                seconds: MAINTENANCE_TIMEOUT.as_secs(),
+            }),
         }
     }
 
@@ -198,7 +195,7 @@ impl EtcdClient {
         own: (IpAddr, &str),
         ip: IpAddr,
         full: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), EtcdError> {
         if full {
             self.compact(&[own.0].into()).await?;
         }
@@ -216,16 +213,18 @@ impl EtcdClient {
         addresses: &BTreeSet<IpAddr>,
         id: MemberId,
         alarm: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), EtcdError> {
         let mut client = self.connect_to_voter(addresses).await?.client;
         let kind = ALARM_NAMES
             .iter()
             .find(|(_, alarm_name)| *alarm_name == alarm);
-        let (kind, _) = kind.ok_or_else(|| format!("unknown etcd alarm {alarm}"))?;
+        let (kind, _) = kind.ok_or_else(|| EtcdError::UnknownAlarm {
+            alarm: alarm.to_owned(),
+        })?;
         let mut options = etcd_client::AlarmOptions::new();
         options.with_member(id.0);
         let done = with_timeout(client.alarm(AlarmAction::Deactivate, *kind, Some(options))).await;
-        done.map(drop).map_err(describe_error)
+        done.map(drop).map_err(EtcdError::from)
     }
 }
 

@@ -8,9 +8,10 @@ use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp, TxnOpResponse};
 use machine_plan::maintenance_lock::{MaintenanceLock, ObservedLock, is_lock_renewal};
 use machine_plan::observed::Probe;
 
-use super::connection::{describe_error, with_timeout};
+use super::connection::with_timeout;
 use super::{EtcdClient, etcd_error};
 use crate::NodeError;
+use crate::etcd::EtcdError;
 
 /// The lock's etcd key, outside the API server's prefix. It has no lease, because a rebooting
 /// machine must hold the lock until it is healthy again.
@@ -31,7 +32,7 @@ impl EtcdClient {
             .await
         {
             Ok(false) if is_lock_renewal(maintenance_lock, expected) => Err(acquire_error(
-                "this machine no longer holds the lock, so it cannot renew it".to_owned(),
+                "this machine no longer holds the lock, so it cannot renew it",
             )),
             tried => tried.map(drop),
         }
@@ -58,7 +59,7 @@ impl EtcdClient {
             .and_then([TxnOp::put(LOCK_KEY, value, None)])
             .or_else([TxnOp::get(LOCK_KEY, None)]);
         let response = with_timeout(client.txn(txn)).await;
-        let response = response.map_err(|e| acquire_error(describe_error(e)))?;
+        let response = response.map_err(|e| acquire_error(EtcdError::from(e)))?;
         if response.succeeded() {
             return Ok(true);
         }
@@ -79,7 +80,11 @@ impl EtcdClient {
         observed: &ObservedLock,
     ) -> Result<(), NodeError> {
         let fail = |why| etcd_error("release", "the maintenance lock".to_owned(), why);
-        let mut client = self.connect_to_voter(addresses).await.map_err(fail)?.client;
+        let mut client = self
+            .connect_to_voter(addresses)
+            .await
+            .map_err(|e| fail(e.to_string()))?
+            .client;
         let txn = Txn::new()
             .when([Compare::mod_revision(
                 LOCK_KEY,
@@ -88,7 +93,9 @@ impl EtcdClient {
             )])
             .and_then([TxnOp::delete(LOCK_KEY, None)]);
         let result = with_timeout(client.txn(txn)).await;
-        result.map(drop).map_err(|e| fail(describe_error(e)))
+        result
+            .map(drop)
+            .map_err(|e| fail(EtcdError::from(e).to_string()))
     }
 }
 
@@ -111,6 +118,10 @@ pub(super) fn parse_lock(stored: &[KeyValue]) -> Probe<ObservedLock> {
     }
 }
 
-fn acquire_error(why: String) -> NodeError {
-    etcd_error("acquire", "the maintenance lock".to_owned(), why)
+fn acquire_error(why: impl ToString) -> NodeError {
+    etcd_error(
+        "acquire",
+        "the maintenance lock".to_owned(),
+        why.to_string(),
+    )
 }

@@ -155,7 +155,11 @@ async fn check_leadership_transfer(machines: &Machines) {
                 .cluster
                 .transfer_leadership(machine.address(), &url, true)
                 .await;
-            assert_eq!(nothing, Ok(None), "only the leader transfers leadership");
+            assert_eq!(
+                nothing.unwrap(),
+                None,
+                "only the leader transfers leadership"
+            );
         }
         let machine = machines
             .machines

@@ -14,7 +14,8 @@ use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
 use machine_plan::snapshot::EncryptedValue;
 
 use super::EtcdClient;
-use super::connection::{RequestErrorMessage, describe_error, with_timeout};
+use super::connection::with_timeout;
+use crate::etcd::EtcdError;
 
 /// The prefix that the API server writes before the key name in an encrypted value.
 const SECRETBOX_PREFIX: &[u8] = b"k8s:enc:secretbox:v1:";
@@ -51,7 +52,7 @@ impl EtcdClient {
         keys: &EncryptionKeys,
         addresses: &BTreeSet<IpAddr>,
         prefix: &str,
-    ) -> Result<Vec<String>, RequestErrorMessage> {
+    ) -> Result<Vec<String>, EtcdError> {
         let keys: Vec<_> = keys
             .all_decryption_keys()
             .filter_map(|key| cipher_for_key(key.expose()))
@@ -62,15 +63,13 @@ impl EtcdClient {
             let read = names.into_iter().map(|name| {
                 let (mut client, keys) = (client.clone(), &keys);
                 async move {
-                    let response = with_timeout(client.get(name.clone(), None))
-                        .await
-                        .map_err(describe_error)?;
+                    let response = with_timeout(client.get(name.clone(), None)).await?;
                     // Ignore a Secret that was deleted after it was listed.
                     let unreadable = response
                         .kvs()
                         .first()
                         .is_some_and(|kv| !can_decrypt(kv.value(), keys));
-                    Ok::<_, RequestErrorMessage>(unreadable.then_some(name))
+                    Ok::<_, EtcdError>(unreadable.then_some(name))
                 }
             });
             let read = futures_util::stream::iter(read).buffered(CONCURRENT_READS);
@@ -86,10 +85,9 @@ impl EtcdClient {
         };
         let result = tokio::time::timeout(SCAN_TIMEOUT, all).await;
         result.unwrap_or_else(|_| {
-            Err(format!(
-                "the scan of Secrets in etcd did not finish within {} s",
-                SCAN_TIMEOUT.as_secs()
-            ))
+            Err(EtcdError::SecretScanTimeout {
+                seconds: SCAN_TIMEOUT.as_secs(),
+            })
         })
     }
 }
@@ -113,7 +111,7 @@ pub fn filter_undecryptable<'a>(
     data.iter().filter(|secret| !read(secret)).collect()
 }
 
-async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, RequestErrorMessage> {
+async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, EtcdError> {
     let mut names: Vec<Vec<u8>> = Vec::new();
     // The range ends just after the prefix: `0` is the byte after `/`.
     let end = format!("{}0", prefix.trim_end_matches('/'));
@@ -126,9 +124,7 @@ async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, Re
             .with_keys_only()
             .with_limit(LIST_PAGE_SIZE);
         let options = options.with_range(end.as_str());
-        let response = with_timeout(client.get(from, Some(options)))
-            .await
-            .map_err(describe_error)?;
+        let response = with_timeout(client.get(from, Some(options))).await?;
         names.extend(response.kvs().iter().map(|kv| kv.key().to_vec()));
         if !response.more() {
             return Ok(names);

@@ -101,7 +101,7 @@ fn cordon_is_recognized_by_its_annotation_from_any_agent_run() {
     assert!(!is_cordoned_by_agent(&BTreeMap::new()));
 }
 
-async fn drain_events(client: Result<KubeClient, String>, limit: Duration) -> Vec<String> {
+async fn drain_events(client: Result<KubeClient, KubeError>, limit: Duration) -> Vec<String> {
     let events = Mutex::new(Vec::new());
     let report = |message| events.lock().unwrap().push(message);
     let limits = DrainLimits {
@@ -114,7 +114,9 @@ async fn drain_events(client: Result<KubeClient, String>, limit: Duration) -> Ve
 
 #[tokio::test]
 async fn drain_before_kubelet_restart_gives_up_at_once_if_the_api_is_unavailable() {
-    let unavailable = Err("/etc/kubernetes/admin.conf: not there".to_owned());
+    let unavailable = Err(KubeError::Connect(std::io::Error::other(
+        "/etc/kubernetes/admin.conf: not there",
+    )));
     let events = drain_events(unavailable, Duration::from_secs(60)).await;
     assert_eq!(
         events,

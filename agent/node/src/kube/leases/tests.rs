@@ -41,7 +41,7 @@ async fn try_acquire(holder: Option<&'static str>) -> (Result<(), String>, Vec<S
     .await;
     let result = acquire_lease(&api.client(), "kube-controller-manager", "cp1").await;
     let asked = asked.lock().unwrap().clone();
-    (result, asked)
+    (result.map_err(|e| e.to_string()), asked)
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ async fn assign_on_mock(nodes: Value, patched: (u16, Value)) -> Result<Option<St
         Instant::now() + LEASE_SAFE_PERIOD,
     )
     .await
+    .map_err(|e| e.to_string())
 }
 
 #[tokio::test]

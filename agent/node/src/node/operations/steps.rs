@@ -12,9 +12,9 @@ use machine_plan::stable_text::operation_ended_message;
 
 use super::{MIN_DELAY_BEFORE_SHUTDOWN, virtual_ip};
 use crate::host::logind;
-use crate::kube::KubeApi;
 use crate::kube::access::access_for_drain;
 use crate::kube::drain::{self, DrainPreview, DrainSession};
+use crate::kube::{KubeApi, KubeError};
 use crate::kube::{kubelet, retire};
 use crate::ledger::ConfigEntry;
 use crate::paths::SHUTDOWN_MARKER_FILE;
@@ -81,7 +81,7 @@ impl Node {
     pub async fn preview_drain(
         entry: &ConfigEntry,
         max_grace: Duration,
-    ) -> Result<DrainPreview, String> {
+    ) -> Result<DrainPreview, KubeError> {
         let config = &entry.bundle.config;
         if !config.role().is_kubernetes_node() {
             return Ok(DrainPreview::default());
@@ -91,7 +91,7 @@ impl Node {
             drain::preview(&client, config.hostname().as_str(), max_grace).await
         };
         let result = tokio::time::timeout(PREVIEW_TIMEOUT, preview).await;
-        result.unwrap_or_else(|_| Err("the API server did not respond".to_owned()))
+        result.unwrap_or(Err(KubeError::NoResponse))
     }
 
     pub(crate) async fn stop_control_plane_pods(
@@ -183,11 +183,12 @@ impl Node {
                 );
             }
             match operation.verb {
-                MachineOperationKind::Shutdown => logind::power_off(&self.systemd).await,
-                _ => logind::reboot(&self.systemd).await,
+                MachineOperationKind::Shutdown => logind::power_off(&self.systemd).await?,
+                _ => logind::reboot(&self.systemd).await?,
             }
+            Ok::<_, ShutdownError>(())
         };
-        let Err(why) = shutdown.await else {
+        let Err(why) = shutdown.await.map_err(|e| e.to_string()) else {
             return self.operations.step(id, |open| open.committed = true);
         };
         self.abort_operation(&operation, "failed", &why).await?;
@@ -242,7 +243,7 @@ impl Node {
         &self,
         operation: &MachineOperation,
         instance: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), ShutdownError> {
         let unit = match &operation.verb {
             MachineOperationKind::Reboot | MachineOperationKind::Shutdown => return Ok(()),
             MachineOperationKind::Reset(wipe) => reset::store_wipe_request(wipe).map(|()| "reset"),
@@ -254,8 +255,19 @@ impl Node {
         };
         let unit = format!(
             "machined-{}@{instance}.service",
-            unit.map_err(|e| format!("{e:#}"))?
+            unit.map_err(ShutdownError::StoreBootRequest)?
         );
-        self.systemd.start(&unit).await.map_err(|e| e.to_string())
+        self.systemd.start(&unit).await.map_err(ShutdownError::from)
     }
+}
+
+/// The last step of a reboot, shutdown, upgrade or reset failed.
+#[derive(Debug, thiserror::Error)]
+enum ShutdownError {
+    #[error("{0:#}")]
+    StoreBootRequest(anyhow::Error),
+    #[error(transparent)]
+    StartHelper(#[from] NodeError),
+    #[error(transparent)]
+    Logind(#[from] logind::LogindError),
 }

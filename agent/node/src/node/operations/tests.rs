@@ -71,7 +71,7 @@ fn only_a_forced_reboot_postpones_a_pending_reset() {
         operation(upgrade, true),
         operation(MachineOperationKind::Reboot, false),
     ] {
-        assert_eq!(agent.submit(refused), Err("reset".to_owned()));
+        assert_eq!(agent.submit(refused).unwrap_err().id, "reset");
     }
     agent
         .submit(operation(MachineOperationKind::Reboot, true))

@@ -29,9 +29,20 @@ const BLOCK_EXPIRY: &str = "3s";
 /// The timeout for the `nft` command.
 const NFT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// This machine could not give up the virtual IP.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandoverError {
+    #[error(transparent)]
+    WriteMarker(#[from] crate::NodeError),
+    #[error(
+        "timed out waiting for keepalived to release the address: this machine still holds the virtual IP {address}"
+    )]
+    StillHeld { address: IpAddr },
+}
+
 /// Hands the virtual IP to another machine, while the local API server keeps running for the
 /// clients that used it.
-pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), String> {
+pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), HandoverError> {
     let Some(virtual_ip) = config.virtual_ip() else {
         return Ok(());
     };
@@ -46,18 +57,15 @@ pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), S
     if blocked {
         tokio::time::sleep(CONNECTION_DRAIN_TIME).await;
     }
-    files::write_per_boot_note(Path::new(SHUTDOWN_MARKER_FILE), "").map_err(|e| e.to_string())?;
+    files::write_per_boot_note(Path::new(SHUTDOWN_MARKER_FILE), "")?;
     let released = async {
         while held() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let released = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
-    released.map_err(|_| {
-        format!(
-            "timed out waiting for keepalived to release the address: this machine still holds the virtual IP {}",
-            virtual_ip.address
-        )
+    released.map_err(|_| HandoverError::StillHeld {
+        address: virtual_ip.address,
     })
 }
 

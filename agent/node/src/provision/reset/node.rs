@@ -20,12 +20,31 @@ const RESET_ANNOTATION: &str = "machined/reset";
 /// Timeout for updating the Node. The cluster may no longer exist.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A machine that is being reset could not deregister its own Node.
+#[derive(Debug, thiserror::Error)]
+#[error("Node {name} may still be registered in the cluster after the reset: {why}")]
+pub(crate) struct NodeStillRegistered {
+    name: String,
+    why: DeregisterError,
+}
+
+/// A Node could not be marked as reset or deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum DeregisterError {
+    #[error(transparent)]
+    Api(#[from] KubeError),
+    #[error("the request to deregister the Node from the Kubernetes API timed out")]
+    Timeout,
+    #[error("refusing to delete the Node: Node {name} is not marked as reset by this operation")]
+    NotMarked { name: String },
+}
+
 /// Annotates this machine's Node as reset. A control plane machine also deletes the Node, through
 /// another machine's API server.
 pub(crate) async fn mark_or_delete_own_node(
     entry: &ConfigEntry,
     operation_id: &str,
-) -> Result<(), String> {
+) -> Result<(), NodeStillRegistered> {
     let config = &entry.bundle.config;
     let (name, deletes) = (config.hostname().as_str(), config.role().is_control_plane());
     let access = if deletes {
@@ -46,11 +65,10 @@ pub(crate) async fn mark_or_delete_own_node(
     };
     let result = tokio::time::timeout(API_TIMEOUT, result)
         .await
-        .unwrap_or_else(|_| {
-            Err("the request to deregister the Node from the Kubernetes API timed out".to_owned())
-        });
-    result.map_err(|why| {
-        format!("Node {name} may still be registered in the cluster after the reset: {why}")
+        .unwrap_or(Err(DeregisterError::Timeout));
+    result.map_err(|why| NodeStillRegistered {
+        name: name.to_owned(),
+        why,
     })
 }
 
@@ -60,7 +78,7 @@ pub async fn delete_reset_node(
     client: &KubeClient,
     name: &str,
     operation_id: &str,
-) -> Result<(), String> {
+) -> Result<(), DeregisterError> {
     let path = node_path(name);
     let metadata = match client.get::<NodeObject>(&path).await {
         Ok(node) => node.metadata,
@@ -71,9 +89,9 @@ pub async fn delete_reset_node(
         .get(RESET_ANNOTATION)
         .is_none_or(|by| by != operation_id)
     {
-        return Err(format!(
-            "refusing to delete the Node: Node {name} is not marked as reset by this operation"
-        ));
+        return Err(DeregisterError::NotMarked {
+            name: name.to_owned(),
+        });
     }
     ignore_not_found(
         client
@@ -83,9 +101,9 @@ pub async fn delete_reset_node(
 }
 
 /// Treats "not found" as success, because the goal is to remove the Node.
-fn ignore_not_found(result: Result<(), KubeError>) -> Result<(), String> {
+fn ignore_not_found(result: Result<(), KubeError>) -> Result<(), DeregisterError> {
     match result {
         Ok(()) | Err(KubeError::Refused { code: 404, .. }) => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }

@@ -9,7 +9,8 @@ use machine_plan::rollout::{ClusterListing, GateState, GateTally, ListedMachine,
 use serde_json::Value;
 
 use crate::kube::{
-    CACHED_NODES_PATH, KubeClient, NodeObject, ObjectList, percent_encode, resolve_collection_path,
+    CACHED_NODES_PATH, KubeClient, KubeError, NodeObject, ObjectList, percent_encode,
+    resolve_collection_path,
 };
 
 /// The prefix of `PRETTY_NAME` in the image's os-release. kubelet reports that name as the node's
@@ -19,13 +20,33 @@ const OS_IMAGE_PREFIX: &str = "machined";
 /// The number of objects requested per page.
 const PAGE_SIZE: usize = 100;
 
-async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, String> {
+/// The API server did not return the cluster's nodes.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot list the nodes: {error}")]
+pub struct ListNodesError {
+    error: KubeError,
+}
+
+/// A rollout gate is closed or cannot be evaluated.
+#[derive(Debug, thiserror::Error)]
+pub enum GateError {
+    #[error("--wait-for '{gate}': no matching object exists")]
+    NoObjects { gate: String },
+    #[error("--wait-for '{gate}': {why}")]
+    Api { gate: String, why: KubeError },
+    #[error(
+        "--wait-for '{gate}': the cluster has no such resource type; list the types with kubectl api-resources"
+    )]
+    UnknownResource { gate: String },
+    #[error("{reason}")]
+    Closed { reason: String },
+}
+
+async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, ListNodesError> {
     let nodes = client
         .get::<ObjectList<NodeObject>>(CACHED_NODES_PATH)
         .await;
-    Ok(nodes
-        .map_err(|e| format!("cannot list the nodes: {e}"))?
-        .items())
+    Ok(nodes.map_err(|error| ListNodesError { error })?.items())
 }
 
 fn runs_machined(node: &NodeObject) -> bool {
@@ -36,7 +57,7 @@ fn runs_machined(node: &NodeObject) -> bool {
 /// machined.
 pub(crate) async fn list_kubelet_versions(
     client: &KubeClient,
-) -> Result<Vec<skew::NodeVersionInfo>, String> {
+) -> Result<Vec<skew::NodeVersionInfo>, ListNodesError> {
     let node = |node: &NodeObject| skew::NodeVersionInfo {
         name: node.metadata.name.clone(),
         kubelet: parse_minor_version(&node.status.node_info.kubelet_version),
@@ -50,7 +71,7 @@ pub(crate) async fn list_kubelet_versions(
 pub async fn list_machines(
     client: &KubeClient,
     etcd: Vec<(String, IpAddr)>,
-) -> Result<ClusterListing, String> {
+) -> Result<ClusterListing, ListNodesError> {
     let (managed, others): (Vec<_>, Vec<_>) = list_nodes(client)
         .await?
         .into_iter()
@@ -89,11 +110,13 @@ pub async fn list_machines(
 pub async fn gate_closed_reason(
     client: &KubeClient,
     gate: &RolloutGate,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, GateError> {
     match query_gate(client, gate).await? {
         GateState::Open(_) => Ok(None),
         GateState::Closed(reason) => Ok(Some(reason)),
-        GateState::NoObjects => Err(format!("--wait-for '{gate}': no matching object exists")),
+        GateState::NoObjects => Err(GateError::NoObjects {
+            gate: gate.to_string(),
+        }),
     }
 }
 
@@ -103,12 +126,15 @@ pub async fn describe_gate(client: &KubeClient, gate: &RolloutGate) -> String {
         Ok(GateState::Open(found)) => format!("gate '{gate}' is open: {found}"),
         Ok(GateState::Closed(reason)) => format!("gate '{gate}' is closed: {reason}"),
         Ok(GateState::NoObjects) => format!("gate '{gate}' is closed: no matching object exists"),
-        Err(error) => error,
+        Err(error) => error.to_string(),
     }
 }
 
-async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState, String> {
-    let fail = |why: String| format!("--wait-for '{gate}': {why}");
+async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState, GateError> {
+    let fail = |why| GateError::Api {
+        gate: gate.to_string(),
+        why,
+    };
     let path = resolve_collection_path(
         client,
         &gate.resource,
@@ -116,12 +142,9 @@ async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState
         gate.namespace.as_deref(),
     )
     .await;
-    let path = path.map_err(|e| fail(e.to_string()))?;
-    let mut path = path.ok_or_else(|| {
-        fail(
-            "the cluster has no such resource type; list the types with kubectl api-resources"
-                .to_owned(),
-        )
+    let path = path.map_err(fail)?;
+    let mut path = path.ok_or_else(|| GateError::UnknownResource {
+        gate: gate.to_string(),
     })?;
     path += &format!("?limit={PAGE_SIZE}");
     let name = gate
@@ -146,7 +169,7 @@ async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState
                 percent_encode(&continue_token)
             ))
             .await;
-        let page = page.map_err(|e| fail(e.to_string()))?;
+        let page = page.map_err(fail)?;
         for object in page["items"].as_array().into_iter().flatten() {
             gate.tally_object(object, &mut tally);
         }
@@ -158,11 +181,11 @@ async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState
 }
 
 /// Succeeds if all gates are open. Otherwise returns the reason for the first gate that is not.
-pub async fn check_gates(client: &KubeClient, gates: &[RolloutGate]) -> Result<(), String> {
+pub async fn check_gates(client: &KubeClient, gates: &[RolloutGate]) -> Result<(), GateError> {
     for gate in gates {
-        gate_closed_reason(client, gate)
-            .await?
-            .map_or(Ok(()), Err)?;
+        if let Some(reason) = gate_closed_reason(client, gate).await? {
+            return Err(GateError::Closed { reason });
+        }
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::rollout::Rollout;
+use machine_plan::rollout::{ParseRolloutError, Rollout};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ pub enum RecordError {
     #[error(
         "cannot parse ConfigMap kube-system/{NAME}: {0}; to discard the rollout, run: kubectl -n kube-system delete configmap {NAME}"
     )]
-    Unreadable(String),
+    Unreadable(ParseRolloutError),
     /// The API request failed or returned an unexpected response.
     #[error("cannot access the rollout record through the API server: {0}")]
     Api(#[from] KubeError),

@@ -147,8 +147,8 @@ impl ReleaseCacheWriter {
         blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
         on_progress: impl Fn(u32),
     ) -> Result<(), Status> {
-        let manifest =
-            ReleaseManifest::parse(&metadata.manifest).map_err(Status::failed_precondition)?;
+        let manifest = ReleaseManifest::parse(&metadata.manifest)
+            .map_err(|e| Status::failed_precondition(e.to_string()))?;
         if let Some(why) = self.space_shortage(&manifest) {
             return Err(Status::failed_precondition(why));
         }

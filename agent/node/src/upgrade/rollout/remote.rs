@@ -1,9 +1,9 @@
 //! Queries and upgrades other machines through their machine API, with administrator rights. Uses
 //! only calls that every upgradable release supports.
 
+mod error;
 mod minors;
 
-use std::error::Error;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -26,13 +26,15 @@ use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::rollout_service_client::RolloutServiceClient;
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use super::release_cache::{CachedRelease, ReleaseCache, ReleaseCacheWriter};
 use crate::host::journal::truncate_to_line;
 use crate::ledger::ConfigEntry;
 use crate::pki::{certs, signer};
+pub use error::RemoteError;
+use error::status_message;
 
 /// Timeout for a query, including the time to connect.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -63,12 +65,12 @@ fn target_of(machine: &MachineProgress) -> MachineTarget<'_> {
 impl RolloutClient {
     /// Creates a client with a new administrator certificate that stays in memory. Audit logs show
     /// its common name, `rollout`.
-    pub fn new(entry: &Arc<ConfigEntry>) -> Result<Self, String> {
+    pub fn new(entry: &Arc<ConfigEntry>) -> Result<Self, RemoteError> {
         let secrets = entry
             .bundle
             .secrets
             .as_ref()
-            .ok_or("cannot create the rollout's client certificate: the active config has no cluster secrets")?;
+            .ok_or(RemoteError::NoSecretsForCertificate)?;
         let request = LeafCertificateSpec {
             common_name: "rollout".to_owned(),
             organizations: vec!["machined:admin".to_owned()],
@@ -78,7 +80,7 @@ impl RolloutClient {
             lifetime: CertificateLifetime::MACHINE_API,
         };
         let issued = certs::load_ca(secrets, CaKind::Machine)?.issue(&request, SystemTime::now());
-        let issued = issued.map_err(|e| crate::error::format_error_chain(&e))?;
+        let issued = issued.map_err(RemoteError::IssueCertificate)?;
         let identity = WorkerCertAndKey {
             certificate: issued.certificate_pem,
             key: issued.key,
@@ -91,16 +93,17 @@ impl RolloutClient {
 
     /// Connects to a machine. A node's certificate must match its name, because the node reports
     /// its own address. Machines with role `etcd` are verified by their configured address.
-    async fn connect(&self, (name, role, address): MachineTarget<'_>) -> Result<Channel, String> {
-        let address = address
-            .ok_or("the rollout leader cannot connect to the machine: the machine's Node has no InternalIP address")?
-            .to_string();
+    async fn connect(
+        &self,
+        (name, role, address): MachineTarget<'_>,
+    ) -> Result<Channel, RemoteError> {
+        let address = address.ok_or(RemoteError::NoAddress)?.to_string();
         let secrets = self
             .entry
             .bundle
             .secrets
             .as_ref()
-            .ok_or("the rollout leader cannot connect to the machine: the leader's active config has no cluster secrets")?;
+            .ok_or(RemoteError::NoSecretsForConnection)?;
         let name = if role.is_kubernetes_node() {
             name
         } else {
@@ -116,13 +119,13 @@ impl RolloutClient {
         .await;
         connection
             .map(|connection| connection.channel)
-            .map_err(|e| format!("{e:#}"))
+            .map_err(RemoteError::Connect)
     }
 
     async fn client(
         &self,
         target: MachineTarget<'_>,
-    ) -> Result<MachineServiceClient<Channel>, String> {
+    ) -> Result<MachineServiceClient<Channel>, RemoteError> {
         Ok(MachineServiceClient::new(self.connect(target).await?)
             .max_decoding_message_size(machined_proto::MESSAGE_LIMIT))
     }
@@ -144,8 +147,7 @@ impl RolloutClient {
                 Ok(truncate_to_line(
                     &client
                         .version(v1::VersionRequest {})
-                        .await
-                        .map_err(status_message)?
+                        .await?
                         .into_inner()
                         .hostname,
                     253,
@@ -173,7 +175,7 @@ impl RolloutClient {
         &self,
         machine: &MachineProgress,
         with_minors: bool,
-    ) -> Result<MachineStatusReport, String> {
+    ) -> Result<MachineStatusReport, RemoteError> {
         with_timeout(QUERY_TIMEOUT, async {
             let mut client = self.client(target_of(machine)).await?;
             let mut report = fetch_report(&mut client, target_of(machine)).await?;
@@ -217,6 +219,7 @@ impl RolloutClient {
             Ok((report, refused))
         })
         .await
+        .map_err(|e| e.to_string())
     }
 
     /// Whether a machine's agent reports this feature.
@@ -224,14 +227,14 @@ impl RolloutClient {
         &self,
         target: MachineTarget<'_>,
         feature: &str,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, RemoteError> {
         with_timeout(QUERY_TIMEOUT, async {
             let version = self
                 .client(target)
                 .await?
                 .version(v1::VersionRequest {})
                 .await;
-            let features = version.map_err(status_message)?.into_inner().features;
+            let features = version?.into_inner().features;
             Ok(features.iter().any(|reported| reported == feature))
         })
         .await
@@ -252,7 +255,7 @@ impl RolloutClient {
                     .await?
                     .prepare_upgrade(release.into_upload_stream())
                     .await
-                    .map_err(status_message)
+                    .map_err(RemoteError::Rpc)
             };
             let mut responses = with_timeout(OPERATION_TIMEOUT, started).await?.into_inner();
             loop {
@@ -268,15 +271,15 @@ impl RolloutClient {
                         Ok(RequestOutcome::Prepared(generation))
                     }
                     Ok(Some(_)) => continue,
-                    Ok(None) => Err("the machine closed its response stream before the release was fully written to its inactive slot".to_owned()),
+                    Ok(None) => Err(RemoteError::StagingInterrupted),
                     Err(status) if status.code() == Code::FailedPrecondition => {
-                        Ok(RequestOutcome::Refused(status_message(status)))
+                        Ok(RequestOutcome::Refused(status_message(&status)))
                     }
                     Err(status) => {
                         if status.code() == Code::InvalidArgument {
                             cache.remove_if_damaged().await;
                         }
-                        Err(status_message(status))
+                        Err(RemoteError::Rpc(status))
                     }
                 };
             }
@@ -310,7 +313,7 @@ impl RolloutClient {
                 .await?
                 .upgrade(request)
                 .await
-                .map_err(status_message)
+                .map_err(RemoteError::Rpc)
         };
         match with_timeout(OPERATION_TIMEOUT, call).await {
             Ok(_) => RequestOutcome::Accepted,
@@ -325,13 +328,13 @@ impl RolloutClient {
         &self,
         machine: &MachineProgress,
         operation: String,
-    ) -> Result<(), String> {
+    ) -> Result<(), RemoteError> {
         let call = async {
             self.client(target_of(machine))
                 .await?
                 .cancel_order(v1::CancelOrderRequest { order: operation })
                 .await
-                .map_err(status_message)
+                .map_err(RemoteError::Rpc)
         };
         with_timeout(OPERATION_TIMEOUT, call).await.map(drop)
     }
@@ -343,30 +346,18 @@ impl RolloutClient {
         from: &MachineProgress,
         wanted: &str,
         cache_writer: &ReleaseCacheWriter,
-    ) -> Result<(), String> {
+    ) -> Result<(), RemoteError> {
         let started = async {
             let request = v1::GetReleaseRequest {
                 digest: wanted.to_owned(),
             };
             let mut client = RolloutServiceClient::new(self.connect(target_of(from)).await?);
-            let mut parts = client
-                .get_release(request)
-                .await
-                .map_err(status_message)?
-                .into_inner();
-            match parts
-                .message()
-                .await
-                .map_err(status_message)?
-                .and_then(|first| first.part)
-            {
+            let mut parts = client.get_release(request).await?.into_inner();
+            match parts.message().await?.and_then(|first| first.part) {
                 Some(Part::Wish(metadata)) if digest(&metadata.manifest) == wanted => {
                     Ok((metadata, parts))
                 }
-                _ => Err(
-                    "the control plane that was asked for the rollout's cached release sent a different release"
-                        .to_owned(),
-                ),
+                _ => Err(RemoteError::WrongRelease),
             }
         };
         let (metadata, parts) = with_timeout(QUERY_TIMEOUT, started).await?;
@@ -377,7 +368,7 @@ impl RolloutClient {
                 drop,
             )
             .await
-            .map_err(status_message)
+            .map_err(RemoteError::Rpc)
     }
 }
 
@@ -387,7 +378,7 @@ async fn release_preflight(
     client: &mut MachineServiceClient<Channel>,
     metadata: &v1::UpgradeWish,
     is_running: bool,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, RemoteError> {
     let request = v1::UpgradeWish {
         dry_run: true,
         ..metadata.clone()
@@ -403,8 +394,7 @@ async fn release_preflight(
         Ok(responses) => Ok(responses
             .into_inner()
             .message()
-            .await
-            .map_err(status_message)?
+            .await?
             .unwrap_or_default()
             .refused),
         Err(status)
@@ -413,48 +403,40 @@ async fn release_preflight(
                 Code::FailedPrecondition | Code::InvalidArgument
             ) =>
         {
-            Ok(vec![status_message(status)])
+            Ok(vec![status_message(&status)])
         }
-        Err(status) => Err(status_message(status)),
+        Err(status) => Err(RemoteError::Rpc(status)),
     }
 }
 
 async fn with_timeout<T>(
     time: Duration,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+    work: impl Future<Output = Result<T, RemoteError>>,
+) -> Result<T, RemoteError> {
     let result = tokio::time::timeout(time, Box::pin(work)).await;
-    result.unwrap_or_else(|_| Err(format!("no response within {} s", time.as_secs())))
-}
-
-fn status_message(status: Status) -> String {
-    match status.source() {
-        // A status with a source is a local transport error, not a response from the machine.
-        Some(_) => "the connection to the machine was lost".to_owned(),
-        None => status.message().to_owned(),
-    }
+    result.unwrap_or_else(|_| {
+        Err(RemoteError::Timeout {
+            seconds: time.as_secs(),
+        })
+    })
 }
 
 async fn fetch_report(
     client: &mut MachineServiceClient<Channel>,
     (name, role, _): MachineTarget<'_>,
-) -> Result<MachineStatusReport, String> {
+) -> Result<MachineStatusReport, RemoteError> {
     let boot = client
         .version(v1::VersionRequest {})
-        .await
-        .map_err(status_message)?
+        .await?
         .into_inner()
         .boot_id;
-    let status = client
-        .status(v1::StatusRequest {})
-        .await
-        .map_err(status_message)?
-        .into_inner();
+    let status = client.status(v1::StatusRequest {}).await?.into_inner();
     if status.hostname != name || status.role != role.as_str() {
-        return Err(format!(
-            "the rollout expected machine {name} at this address, but a different machine responded: role {}, hostname {}",
-            status.role, status.hostname
-        ));
+        return Err(RemoteError::WrongMachine {
+            name: name.to_owned(),
+            role: status.role,
+            hostname: status.hostname,
+        });
     }
     report_from_status(&boot, status)
 }
@@ -462,10 +444,8 @@ async fn fetch_report(
 fn report_from_status(
     boot: &str,
     status: v1::StatusResponse,
-) -> Result<MachineStatusReport, String> {
-    let system = status
-        .system
-        .ok_or("the machine reports no A/B slot status, so a rollout cannot upgrade its OS")?;
+) -> Result<MachineStatusReport, RemoteError> {
+    let system = status.system.ok_or(RemoteError::NoSlotStatus)?;
     let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.as_str());
     let unsettled = |one: &&v1::Stage| one.verdict != StageVerdict::Settled;
     let mut unsettled_stage = STAGES_REQUIRED_FOR_HEALTH

@@ -1,15 +1,14 @@
 //! Parses the text of a rollout gate (`--wait-for`).
 
 use super::RolloutGate;
+use super::error::GateSyntaxError;
 use super::predicate::Predicate;
 
-const MAX_GATE_BYTES: usize = 500;
+pub(super) const MAX_GATE_BYTES: usize = 500;
 
-pub(super) fn parse_gate(text: &str) -> Result<RolloutGate, String> {
+pub(super) fn parse_gate(text: &str) -> Result<RolloutGate, GateSyntaxError> {
     if text.len() > MAX_GATE_BYTES {
-        return Err(format!(
-            "the rollout gate expression is longer than {MAX_GATE_BYTES} bytes"
-        ));
+        return Err(GateSyntaxError::TooLong);
     }
     // Older agents remove all quotes before they split the text, and gates that they stored must
     // still parse.
@@ -63,7 +62,7 @@ struct GateArgs<'a> {
     none: bool,
 }
 
-fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
+fn parse_args(words: &[String]) -> Result<GateArgs<'_>, GateSyntaxError> {
     let (mut args, mut words) = (GateArgs::default(), words.iter().map(String::as_str));
     while let Some(word) = words.next() {
         let (flag, given) = match word.split_once('=') {
@@ -73,7 +72,9 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
         let mut value = || {
             given
                 .or_else(|| words.next())
-                .ok_or_else(|| format!("the option {flag} in the rollout gate requires a value"))
+                .ok_or_else(|| GateSyntaxError::MissingOptionValue {
+                    flag: flag.to_owned(),
+                })
         };
         let (slot, value) = match flag {
             "-n" | "--namespace" => (&mut args.namespace, value()?),
@@ -87,9 +88,9 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
             }
             "-A" | "--all" | "--all-namespaces" => continue,
             _ if word.starts_with('-') => {
-                return Err(format!(
-                    "unknown gate option {word:?}; expected -n, -l, --field-selector, --for, --where or --none"
-                ));
+                return Err(GateSyntaxError::UnknownOption {
+                    word: word.to_owned(),
+                });
             }
             _ if word.contains('=') => (&mut args.test, word),
             _ => {
@@ -98,24 +99,21 @@ fn parse_args(words: &[String]) -> Result<GateArgs<'_>, String> {
             }
         };
         if slot.replace(value).is_some() {
-            return Err(format!(
-                "{word:?} repeats a part of the gate that may be given only once"
-            ));
+            return Err(GateSyntaxError::Repeated {
+                word: word.to_owned(),
+            });
         }
     }
     Ok(args)
 }
 
-fn from_words(text: String, words: &[String]) -> Result<RolloutGate, String> {
+fn from_words(text: String, words: &[String]) -> Result<RolloutGate, GateSyntaxError> {
     let args = parse_args(words)?;
     let (kind, name) = match args.names[..] {
         [kind] => (kind, None),
         [kind, name] => (kind, Some(name)),
         _ => {
-            return Err(
-                "a rollout gate needs exactly one Kubernetes resource type, optionally followed by an object name"
-                    .to_owned(),
-            );
+            return Err(GateSyntaxError::ExpectedOneResource);
         }
     };
     let valid = |word: &&str| {
@@ -130,7 +128,9 @@ fn from_words(text: String, words: &[String]) -> Result<RolloutGate, String> {
         .chain(args.namespace)
         .find(|word| !valid(word))
     {
-        return Err(format!("{word:?} is not a valid Kubernetes name"));
+        return Err(GateSyntaxError::InvalidName {
+            word: word.to_owned(),
+        });
     }
     let kind = kind.to_ascii_lowercase();
     let (resource, group) = kind
@@ -141,14 +141,14 @@ fn from_words(text: String, words: &[String]) -> Result<RolloutGate, String> {
     // The rollout's status shows the values that a gate reads, and clients with the reader role can
     // see that status.
     if matches!(resource, "secret" | "secrets") {
-        return Err("a gate cannot read Secrets".to_owned());
+        return Err(GateSyntaxError::ReadsSecrets);
     }
     let (none, test) = match args.test {
         Some("delete") => (true, None),
         Some("create") => (args.none, None),
         Some(test) => (args.none, Some(Predicate::parse(test)?)),
         None if args.none => (true, None),
-        None => return Err("the gate has no condition or field test to wait for".to_owned()),
+        None => return Err(GateSyntaxError::MissingTest),
     };
     let filter = args.filter.map(Predicate::parse).transpose()?;
     Ok(RolloutGate {

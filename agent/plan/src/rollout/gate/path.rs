@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde_json::Value;
 
+use super::error::GateSyntaxError;
+
 /// A JSONPath to a field of a Kubernetes object. The caller removes quotes from the text before
 /// parsing it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,16 +29,15 @@ enum PathSegment {
 }
 
 impl FieldPath {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, GateSyntaxError> {
         let bare = text
             .trim_matches(['{', '}'])
             .trim()
             .trim_start_matches('$')
             .trim_start_matches('.');
         let text = format!(".{bare}");
-        let segments = parse_segments(&text).ok_or_else(|| {
-            format!("{text:?} is not a valid field path: a path consists of keys, indexes such as [0], and filters such as [?(@.type==\"Ready\")]")
-        })?;
+        let segments = parse_segments(&text)
+            .ok_or_else(|| GateSyntaxError::InvalidFieldPath { text: text.clone() })?;
         Ok(Self { text, segments })
     }
 

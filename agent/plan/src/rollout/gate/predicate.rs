@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::error::GateSyntaxError;
 use super::path::{FieldPath, scalar_text};
 
 /// The maximum number of characters of a field's value that a gate's status shows.
@@ -31,7 +32,7 @@ pub(super) struct TestResult {
 }
 
 impl Predicate {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, GateSyntaxError> {
         let (condition, jsonpath) = (
             text.strip_prefix("condition="),
             text.strip_prefix("jsonpath="),
@@ -44,18 +45,18 @@ impl Predicate {
             None => (rest, Some("")),
         };
         if values.is_some_and(|values| values.split(',').any(str::is_empty)) {
-            return Err(format!(
-                "the rollout gate expression {text:?} has no value to compare with"
-            ));
+            return Err(GateSyntaxError::MissingValue {
+                text: text.to_owned(),
+            });
         }
         let (left, equals) = left
             .strip_suffix('!')
             .map_or((left, true), |left| (left, false));
         let path = FieldPath::parse(left)?;
         if (condition.is_some() && path.uses_extended_syntax()) || (values.is_none() && !equals) {
-            return Err(format!(
-                "the rollout gate expression {text:?} is neither a condition test nor a field test"
-            ));
+            return Err(GateSyntaxError::InvalidTest {
+                text: text.to_owned(),
+            });
         }
         Ok(Self {
             subject: condition.map_or(Subject::Field(path), |_| {
@@ -98,7 +99,7 @@ impl Predicate {
     }
 
     /// Tests an object. The error text is meant to be appended to the object's name.
-    pub(super) fn test_object(&self, object: &Value) -> Result<TestResult, String> {
+    pub(super) fn test_object(&self, object: &Value) -> Result<TestResult, UntestableObject> {
         let (subject, found) = match &self.subject {
             Subject::Field(path) => (path.to_string(), path.select_values(object)),
             Subject::Condition(kind) => (
@@ -107,7 +108,7 @@ impl Predicate {
             ),
         };
         let (value, accepted) = match (found.as_slice(), &self.values) {
-            ([], _) => return Err(format!(" has no {subject}")),
+            ([], _) => return Err(UntestableObject::Missing { subject }),
             (_, None) => {
                 return Ok(TestResult {
                     passes: true,
@@ -117,8 +118,9 @@ impl Predicate {
             ([value], Some(accepted)) => (scalar_text(value), accepted),
             (_, Some(accepted)) => (None, accepted),
         };
-        let value = value
-            .ok_or_else(|| format!(": {subject} is not a single string, number or boolean"))?;
+        let value = value.ok_or_else(|| UntestableObject::NotScalar {
+            subject: subject.clone(),
+        })?;
         // Also compare with the unsplit text, in case the value itself contains a comma.
         let mut accepted = accepted.split(',').chain([accepted.as_str()]);
         let listed = accepted.any(|one| one.trim().eq_ignore_ascii_case(&value));
@@ -141,7 +143,10 @@ fn split_at_equals_sign(text: &str) -> Option<(&str, &str)> {
 
 /// Returns the status of the object's condition of type `kind`. Like `kubectl wait`, rejects a
 /// status that refers to an earlier generation of the object.
-fn condition_status<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Value>, String> {
+fn condition_status<'a>(
+    object: &'a Value,
+    kind: &str,
+) -> Result<Option<&'a Value>, UntestableObject> {
     let status = &object["status"];
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     let has_type = |one: &&Value| {
@@ -156,9 +161,29 @@ fn condition_status<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Valu
         .as_i64()
         .or(status["observedGeneration"].as_i64());
     match observed.zip(object["metadata"]["generation"].as_i64()) {
-        Some((observed, current)) if observed < current => Err(format!(
-            ": condition {kind} is out of date: it refers to generation {observed}, but the object is at generation {current}"
-        )),
+        Some((observed, current)) if observed < current => Err(UntestableObject::StaleCondition {
+            kind: kind.to_owned(),
+            observed,
+            current,
+        }),
         _ => Ok(Some(&condition["status"]).filter(|status| !status.is_null())),
     }
+}
+
+/// The reason why a predicate cannot be evaluated on an object. The message is appended to the
+/// object's name.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UntestableObject {
+    #[error(" has no {subject}")]
+    Missing { subject: String },
+    #[error(": {subject} is not a single string, number or boolean")]
+    NotScalar { subject: String },
+    #[error(
+        ": condition {kind} is out of date: it refers to generation {observed}, but the object is at generation {current}"
+    )]
+    StaleCondition {
+        kind: String,
+        observed: i64,
+        current: i64,
+    },
 }

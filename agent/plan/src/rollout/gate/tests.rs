@@ -85,7 +85,7 @@ fn gate_parse_errors_name_the_problem() {
         ("volumes/ .a=b", "not a valid Kubernetes name"),
         ("Secrets/key .data.key=x", "Secrets"),
     ] {
-        let error = text.parse::<RolloutGate>().unwrap_err();
+        let error = text.parse::<RolloutGate>().unwrap_err().to_string();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }

@@ -12,6 +12,7 @@ use machine_config::Role;
 use super::super::*;
 use super::machine::{SimulatedMachine, new_version};
 use crate::minor_versions::{MinorUpgrade, VersionedComponent};
+use crate::rollout::RolloutCommandError;
 
 /// Seconds between two reconcile passes.
 pub(super) const PASS_SECONDS: u64 = 5;
@@ -180,7 +181,7 @@ impl World {
             .collect()
     }
 
-    pub fn control(&mut self, command: RolloutControlCommand) -> Result<(), String> {
+    pub fn control(&mut self, command: RolloutControlCommand) -> Result<(), RolloutCommandError> {
         let failed: Vec<_> = self
             .record
             .machines

@@ -142,9 +142,8 @@ async fn drain_evicts_pods_and_respects_pod_disruption_budgets() {
         .await
         .unwrap();
     assert!(delete("reset-2").await.is_err());
-    assert_eq!(
-        [delete("reset-1").await, delete("reset-1").await],
-        [Ok(()), Ok(())]
-    );
+    delete("reset-1").await.unwrap();
+    // Deleting a Node that is already gone succeeds.
+    delete("reset-1").await.unwrap();
     assert!(client.get::<NodeObject>(&node_path("w1")).await.is_err());
 }

@@ -12,7 +12,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{
-    OPERATION_TIMEOUT, PREPARE_TIMEOUT, RolloutClient, status_message, target_of, with_timeout,
+    OPERATION_TIMEOUT, PREPARE_TIMEOUT, RemoteError, RolloutClient, target_of, with_timeout,
 };
 
 /// How often to check whether the pre-upgrade etcd backup has finished.
@@ -30,10 +30,10 @@ fn upgrade_request(upgrade: MinorUpgrade, mode: v1::RaiseMode) -> v1::RaiseMinor
 /// Queries a machine's minor versions. Returns `None` if its agent does not implement the call.
 pub(super) async fn query_minors(
     client: &mut MachineServiceClient<Channel>,
-) -> Result<Option<MinorVersionStatus>, String> {
+) -> Result<Option<MinorVersionStatus>, RemoteError> {
     let response = match client.get_minors(v1::GetMinorsRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-        response => response.map_err(status_message)?.into_inner(),
+        response => response?.into_inner(),
     };
     let minor = |minor: u32| u16::try_from(minor).ok().filter(|minor| *minor > 0);
     let all = |minors: Vec<u32>| minors.into_iter().filter_map(minor).collect();
@@ -59,11 +59,11 @@ pub(super) async fn query_minors(
 pub(super) async fn minor_preflight(
     client: &mut MachineServiceClient<Channel>,
     upgrade: MinorUpgrade,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, RemoteError> {
     let response = client
         .raise_minor(upgrade_request(upgrade, v1::RaiseMode::Ask))
         .await;
-    Ok(response.map_err(status_message)?.into_inner().refused)
+    Ok(response?.into_inner().refused)
 }
 
 impl RolloutClient {
@@ -71,14 +71,13 @@ impl RolloutClient {
         &self,
         machine: &MachineProgress,
         request: v1::RaiseMinorRequest,
-    ) -> Result<v1::RaiseMinorResponse, String> {
+    ) -> Result<v1::RaiseMinorResponse, RemoteError> {
         with_timeout(OPERATION_TIMEOUT, async {
             Ok(self
                 .client(target_of(machine))
                 .await?
                 .raise_minor(request)
-                .await
-                .map_err(status_message)?
+                .await?
                 .into_inner())
         })
         .await

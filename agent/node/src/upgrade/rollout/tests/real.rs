@@ -162,8 +162,11 @@ async fn assert_gates_read_any_resource(client: &KubeClient) {
         )
         .await
         .unwrap();
-    let closed =
-        async |gate: &str| cluster::gate_closed_reason(client, &gate.parse().unwrap()).await;
+    let closed = async |gate: &str| {
+        cluster::gate_closed_reason(client, &gate.parse().unwrap())
+            .await
+            .map_err(|e| e.to_string())
+    };
     let finds_no_object = async || {
         closed("vol .a=b")
             .await
