@@ -230,7 +230,16 @@ impl Agent {
     pub(super) fn start(bench: &Bench) -> Self {
         let ledger = Arc::into_inner(cluster::ledger(Path::new(STATE))).unwrap();
         let version: KubernetesVersion = kubernetes_version().parse().unwrap();
-        let ledger = Arc::new(ledger.with_image(Some(version.into())));
+        // An agent that knows its versions queries those of the other control planes. Nothing
+        // responds at the virtual IP, so each observation would wait for a timeout.
+        let is_alone = ledger
+            .active_config()
+            .unwrap()
+            .bundle
+            .config
+            .virtual_ip()
+            .is_none();
+        let ledger = Arc::new(ledger.with_image(is_alone.then(|| version.into())));
         Self {
             node: Node::new(
                 bench.systemd.clone(),
