@@ -365,7 +365,9 @@ async fn wait_for_health_checks(
                 _ => {}
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        progress
+            .pause_between_polls("the result of the health checks", POLL_INTERVAL)
+            .await;
     }
 }
 

@@ -66,11 +66,18 @@ pub async fn until_rebooted(
                     // If only the agent restarted, it resumes the operation and numbers its events
                     // from the start again.
                     next_event = 0;
-                    down.set(true);
-                    progress.print_if_changed("connection", &failure.message);
+                    // A shutdown that interrupts a connection looks like a rejected certificate, so
+                    // print the error only if the next poll fails too.
+                    if down.replace(true) {
+                        progress.print_if_changed("connection", &failure.message);
+                    } else {
+                        progress.print_if_changed("boot", "the machine has stopped responding");
+                    }
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            progress
+                .pause_between_polls("the machine to reboot", POLL_INTERVAL)
+                .await;
         }
     };
     match tokio::time::timeout(timeout, wait_for_new_boot).await {
@@ -152,7 +159,9 @@ pub async fn until_down_for_reset(
                 }
                 Err(_) => (next_event, failed_polls) = (0, failed_polls + 1),
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            progress
+                .pause_between_polls("the machine to go down", POLL_INTERVAL)
+                .await;
         }
         Ok(())
     };

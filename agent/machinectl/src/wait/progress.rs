@@ -75,6 +75,12 @@ impl ProgressPrinter {
         }
     }
 
+    /// Sleeps between two polls, and prints "still waiting for `subject`" if a reminder is due.
+    pub async fn pause_between_polls(&mut self, subject: &str, pause: Duration) {
+        self.run_with_still_waiting_messages(subject, tokio::time::sleep(pause))
+            .await;
+    }
+
     fn print(&mut self, line: &str) {
         self.last_line = tokio::time::Instant::now();
         let elapsed = time::format_duration(self.started.elapsed());
