@@ -7,6 +7,21 @@ use crate::args::OutputFormat;
 use crate::failure::Failure;
 use crate::files;
 
+/// Formats a count with a noun whose plural ends in "s", such as "1 node" or "3 nodes".
+pub fn pluralize(count: usize, noun: &str) -> String {
+    let suffix = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{suffix}")
+}
+
+/// Formats the result of a health check that found no problem, such as "all 3 nodes are healthy".
+pub fn format_all_healthy(count: usize, noun: &str) -> String {
+    if count == 1 {
+        format!("the {noun} is healthy\n")
+    } else {
+        format!("all {count} {noun}s are healthy\n")
+    }
+}
+
 /// Formats a borderless table that wraps to the terminal's width.
 pub fn format_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     render_table(ContentArrangement::Dynamic, header, rows)

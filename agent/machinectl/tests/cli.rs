@@ -430,7 +430,7 @@ fn apply_config_rejects_a_config_for_another_machine() {
         ],
     );
     assert!(
-        code == 2 && err.contains("got 1 configs for 2 machines"),
+        code == 2 && err.contains("got 1 config for 2 machines"),
         "{err}"
     );
 }

@@ -17,7 +17,7 @@ use crate::documents::{self, ConfigDocument};
 use crate::enrol;
 use crate::failure::Failure;
 use crate::fleet::{self, MachineOutcome};
-use crate::output::{self, format_table, yes_or_no};
+use crate::output::{self, format_table, pluralize, yes_or_no};
 use crate::session::{self, Session};
 use crate::target::{self, ContextNode, Target};
 use crate::time;
@@ -110,9 +110,9 @@ pub(super) fn match_configs_to_machines(
     };
     if targets.len() != documents.len() {
         return Err(Failure::usage(format!(
-            "the numbers of configs and target machines differ: got {} configs for {} machines",
-            documents.len(),
-            targets.len()
+            "the numbers of configs and target machines differ: got {} for {}",
+            pluralize(documents.len(), "config"),
+            pluralize(targets.len(), "machine")
         ))
         .with_next_step("give one config per machine, because each has its own hostname"));
     }

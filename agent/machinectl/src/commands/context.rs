@@ -13,7 +13,7 @@ use crate::documents;
 use crate::failure::Failure;
 use crate::files;
 use crate::identity::{self, ClientCertSpec};
-use crate::output::{self, format_table};
+use crate::output::{self, format_table, pluralize};
 use crate::session;
 use crate::target::{ContextNode, Target};
 use crate::time;
@@ -66,7 +66,11 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
             } else {
                 ""
             };
-            crate::tell!("context {} has {nodes} nodes{current}", args.name);
+            crate::tell!(
+                "context {} has {}{current}",
+                args.name,
+                pluralize(nodes, "node")
+            );
             if nodes == 0 {
                 let add = command!("machinectl context add {} … -n NAME=ADDRESS", args.name);
                 crate::tell!("to add nodes to the context: {add}");

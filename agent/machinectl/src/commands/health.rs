@@ -21,6 +21,7 @@ use crate::fleet::{self, MachineOutcome};
 use crate::identity;
 use crate::name;
 use crate::output;
+use crate::output::format_all_healthy;
 use crate::session::Session;
 use crate::target::Target;
 use crate::time;
@@ -364,7 +365,7 @@ fn print_findings(
     });
     match (output.format, findings.is_empty()) {
         (OutputFormat::Table, true) => {
-            files::print_to_stdout(&format!("all {node_count} nodes are healthy\n"))?
+            files::print_to_stdout(&format_all_healthy(node_count, "node"))?
         }
         (OutputFormat::Table, false) => {
             let texts: String = findings.iter().map(HealthFinding::to_string).collect();

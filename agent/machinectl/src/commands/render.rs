@@ -18,6 +18,7 @@ use crate::args::RenderArgs;
 use crate::documents::{self, ConfigDocument};
 use crate::failure::Failure;
 use crate::files::{self, FileAccess};
+use crate::output::pluralize;
 
 /// Stands in for a machine's unknown address. It is from the range reserved for documentation, so
 /// no real machine has it.
@@ -198,8 +199,8 @@ fn write_rendered(
     );
     if let Some(first) = stale.first() {
         crate::tell!(
-            "warning: the output directory has {} other files that this config did not produce, such as {}; delete the directory before rendering again",
-            stale.len(),
+            "warning: the output directory has {} that this config did not produce, such as {}; delete the directory before rendering again",
+            pluralize(stale.len(), "other file"),
             first.display()
         );
     }

@@ -19,6 +19,7 @@ use crate::commands::health;
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
 use crate::fleet::{self, MachineOutcome};
+use crate::output::pluralize;
 use crate::session::Session;
 use crate::time;
 use archive::SupportArchive;
@@ -56,8 +57,8 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportBundleArgs) -> Result<
     let (mut machines, mut missing) = (Vec::new(), Vec::new());
     let progress = &ProgressLog(Instant::now());
     progress.print(&format!(
-        "collecting support data from {} machines, with a time limit of {} each",
-        targets.len(),
+        "collecting support data from {}, with a time limit of {} per machine",
+        pluralize(targets.len(), "machine"),
         time::format_duration(options.timeout)
     ));
     let collections = targets.into_iter().map(|target| async move {
@@ -90,8 +91,8 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportBundleArgs) -> Result<
     if options.role == ClientRole::Admin {
         let collected = cluster::collect_cluster_data(session, &machines).await;
         progress.print(&format!(
-            "kubectl: collected {} files",
-            collected.files.len()
+            "kubectl: collected {}",
+            pluralize(collected.files.len(), "file")
         ));
         for (name, text) in &collected.files {
             archive.add_redacted_file(&format!("cluster/{name}"), text)?;
@@ -146,15 +147,16 @@ impl ProgressLog {
             }
             _ if collected.missing.is_empty() => {
                 self.print(&format!(
-                    "{node}: collected {} files",
-                    collected.files.len()
+                    "{node}: collected {}",
+                    pluralize(collected.files.len(), "file")
                 ));
             }
             _ => {
-                let (files, missing) = (collected.files.len(), collected.missing.len());
-                self.print(&format!(
-                    "{node}: collected {files} files, {missing} missing"
-                ));
+                let (files, missing) = (
+                    pluralize(collected.files.len(), "file"),
+                    collected.missing.len(),
+                );
+                self.print(&format!("{node}: collected {files}, {missing} missing"));
             }
         }
     }

@@ -13,6 +13,7 @@ use ratatui::text::{Line, Span};
 
 use super::state::{Dashboard, DetailTab};
 use crate::commands::{latest_rollout, rollout_line};
+use crate::output::pluralize;
 
 /// The minimum terminal size, in columns and rows, at which the dashboard is readable.
 const MIN_TERMINAL_SIZE: (u16, u16) = (40, 10);
@@ -110,11 +111,6 @@ fn heading(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
         line.push_span(Span::styled(format!("  {}", rollout_line(rollout)), style));
     }
     line
-}
-
-fn pluralize(count: usize, what: &str) -> String {
-    let end = if count == 1 { "" } else { "s" };
-    format!("{count} {what}{end}")
 }
 
 fn tab_bar(dashboard: &Dashboard, theme: Theme) -> Line<'static> {

@@ -10,7 +10,7 @@ use super::{call_any_member, member_name, member_to_json};
 use crate::args::{AlarmsAction, AlarmsArgs, GlobalArgs, OutputArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::files;
-use crate::output::{self, format_table, yes_or_no};
+use crate::output::{self, format_all_healthy, format_table, yes_or_no};
 use crate::session::Session;
 
 const MIB: u64 = 1 << 20;
@@ -107,7 +107,7 @@ pub(super) async fn check_and_print_health(
     match output.format {
         OutputFormat::Table => {
             let mut text = match response.findings.as_slice() {
-                [] => format!("all {} etcd members are healthy\n", response.members.len()),
+                [] => format_all_healthy(response.members.len(), "etcd member"),
                 findings => {
                     let rows = findings
                         .iter()
