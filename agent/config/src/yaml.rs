@@ -265,14 +265,14 @@ impl TreeBuilder<'_> {
                             .problems
                             .iter()
                             .any(|one| one.message == TEMPLATE_MESSAGE);
-                        match line.is_some_and(is_template) {
-                            true if already_reported => {}
-                            true => self.problem(place, TEMPLATE_MESSAGE, TEMPLATE_HINT),
-                            false => self.problem(
+                        if !line.is_some_and(is_template) {
+                            self.problem(
                                 place,
                                 "uses a list or mapping as a key, which is not supported",
                                 "use a string as the YAML key",
-                            ),
+                            );
+                        } else if !already_reported {
+                            self.problem(place, TEMPLATE_MESSAGE, TEMPLATE_HINT);
                         }
                     }
                 }

@@ -172,10 +172,12 @@ fn convert_volume(
     let Some((host, mounted, kind)) = writable_mount else {
         let mut provided_files = state.files.keys();
         if mount.is_empty() || !provided_files.any(|path| Path::new(path).starts_with(&mount)) {
-            let hint = match reads {
-                true if looks_like_ca_path(&host) => TRUSTED_CAS_HINT,
-                true => "host files are not copied to the new machine: remove this volume",
-                false => MISSING_HOST_PATH_HINT,
+            let hint = if !reads {
+                MISSING_HOST_PATH_HINT
+            } else if looks_like_ca_path(&host) {
+                TRUSTED_CAS_HINT
+            } else {
+                "host files are not copied to the new machine: remove this volume"
             };
             state.record_skipped(
                 origin,

@@ -123,23 +123,23 @@ impl PinnedVersions {
                 format!("v1.{} to v1.{newest}", kubelet.minor()),
             ),
         };
-        let why = match image.oldest_kubernetes_at_least(configured.minor()).minor()
+        let is_other_bundled_minor = image.oldest_kubernetes_at_least(configured.minor()).minor()
             == configured.minor()
-            && configured.minor() != running.minor()
-        {
-            true if configured > running => format!(
+            && configured.minor() != running.minor();
+        let why = if !is_other_bundled_minor {
+            format!(
+                "Kubernetes {configured} is not compatible with this OS image, which has Kubernetes {running}"
+            )
+        } else if configured > running {
+            format!(
                 "this machine runs Kubernetes {running}, and a config change does not upgrade it; to upgrade, run: machinectl rollout start --kubernetes {}",
                 configured.to_minor_string()
-            ),
-            true => format!(
+            )
+        } else {
+            format!(
                 "this machine runs Kubernetes {running}, and cannot be downgraded to {}",
                 configured.to_minor_string()
-            ),
-            false => {
-                format!(
-                    "Kubernetes {configured} is not compatible with this OS image, which has Kubernetes {running}"
-                )
-            }
+            )
         };
         (!fits && !was_upgraded).then_some(VersionMismatch {
             reason: why,

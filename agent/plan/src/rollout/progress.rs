@@ -398,10 +398,12 @@ fn track_health_after_upgrade(
         }
     }
     let options = context.options;
-    let required_seconds = match upgraded_by_rollout && !context.aborted {
-        true if context.first_of_role => options.pause_seconds.max(options.canary_seconds),
-        true => options.pause_seconds,
-        false => 0,
+    let required_seconds = if !upgraded_by_rollout || context.aborted {
+        0
+    } else if context.first_of_role {
+        options.pause_seconds.max(options.canary_seconds)
+    } else {
+        options.pause_seconds
     };
     let healthy_ms = machine
         .spent

@@ -34,15 +34,17 @@ pub(super) fn plan_etcd_defragmentation(ctx: &StageContext<'_>) -> Verdict {
     else {
         return Verdict::Settled;
     };
-    match observed
+    let has_nospace_alarm = observed
         .etcd
         .alarms
         .iter()
-        .any(|(_, alarm)| alarm == NOSPACE_ALARM)
-    {
-        true if local.leader => recover_from_nospace(ctx, members),
-        true => Verdict::Settled,
-        false => defragment_local_member(ctx, members, local),
+        .any(|(_, alarm)| alarm == NOSPACE_ALARM);
+    if !has_nospace_alarm {
+        defragment_local_member(ctx, members, local)
+    } else if local.leader {
+        recover_from_nospace(ctx, members)
+    } else {
+        Verdict::Settled
     }
 }
 

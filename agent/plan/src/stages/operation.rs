@@ -36,16 +36,15 @@ pub(super) fn plan_drain_and_shutdown(ctx: &StageContext<'_>) -> Verdict {
         return Verdict::Settled;
     };
     let operation_id = open.order.id.clone();
-    let steps = match open.order.force {
-        _ if open.committed => return Verdict::waiting(GOING_DOWN_MESSAGE),
-        true if open.idle < FORCED_RESPONSE_GRACE => return Verdict::waiting(GOING_DOWN_MESSAGE),
-        true => {
-            return Verdict::from_actions(vec![Action::GoDown {
-                order: operation_id,
-            }]);
-        }
-        false => next_actions(ctx, open),
-    };
+    if open.committed || (open.order.force && open.idle < FORCED_RESPONSE_GRACE) {
+        return Verdict::waiting(GOING_DOWN_MESSAGE);
+    }
+    if open.order.force {
+        return Verdict::from_actions(vec![Action::GoDown {
+            order: operation_id,
+        }]);
+    }
+    let steps = next_actions(ctx, open);
     match steps.map_or_else(|instead| instead, Verdict::from_actions) {
         Verdict::Blocked { reason, .. } if open.idle >= STEP_TIMEOUT => {
             cancel_operation(open, reason)
@@ -144,20 +143,23 @@ fn check_safe_to_disrupt(
     if let Some((members, own)) = maintenance_lock::etcd_members_and_local_member(ctx) {
         lock_purpose =
             purpose_unless_already_leaving(lock_purpose, own.id, etcd.maintenance_lock.seen());
-        refused = match operation.verb.leaves_etcd_cluster() {
+        refused = if operation.verb.leaves_etcd_cluster() {
             // A member that matches only by name may belong to another machine.
-            true if etcd.data != Probe::Absent && leave_etcd_action(ctx, operation).is_none() => {
+            if etcd.data != Probe::Absent && leave_etcd_action(ctx, operation).is_none() {
                 Some(format!(
                     "cannot confirm that etcd member {} belongs to this machine: the member has a different address",
                     own.display_name()
                 ))
+            } else {
+                removal_refusal(members, own.id)
             }
-            true => removal_refusal(members, own.id),
+        } else if etcd.data == Probe::Absent && !own.is_responding() {
             // The local member is already down.
-            false if etcd.data == Probe::Absent && !own.is_responding() => return Ok(Vec::new()),
-            false => check_downtime_allowed(own.id, members, &etcd.maintenance_lock)
+            return Ok(Vec::new());
+        } else {
+            check_downtime_allowed(own.id, members, &etcd.maintenance_lock)
                 .err()
-                .map(DowntimeRefusal::into_message),
+                .map(DowntimeRefusal::into_message)
         };
     }
     let lock_actions = match refused {

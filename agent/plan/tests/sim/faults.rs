@@ -54,18 +54,18 @@ impl World {
         let data = self.machines[at].data.filter(|_| loss != Lost::Ledger);
         if let Some(id) = data.filter(|id| self.cluster.is_voter(*id)) {
             let ends = self.cluster.members.len() == 1;
-            match ends {
-                true if !self.may_lose_cluster(at, loss) => return false,
-                true => {
-                    let (ids, revision) = (self.cluster.ids, self.cluster.revision);
-                    self.cluster = Cluster {
-                        ids,
-                        revision,
-                        ..Cluster::default()
-                    };
+            if ends {
+                if !self.may_lose_cluster(at, loss) {
+                    return false;
                 }
-                false if !self.quorum_survives_loss_of(id) => return false,
-                false => {}
+                let (ids, revision) = (self.cluster.ids, self.cluster.revision);
+                self.cluster = Cluster {
+                    ids,
+                    revision,
+                    ..Cluster::default()
+                };
+            } else if !self.quorum_survives_loss_of(id) {
+                return false;
             }
         }
         // Skip a bootstrapping machine that does not know yet that others have joined.

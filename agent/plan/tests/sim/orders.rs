@@ -113,10 +113,12 @@ impl World {
             (OperationKind::ResetState, _) => wipe(false),
             (OperationKind::Reset | OperationKind::ForcedReset, _) => wipe(true),
         };
-        let allowed = match verb.leaves_etcd_cluster() {
-            _ if force => true,
-            true => self.may_leave(at),
-            false => self.may_go_down(at, verb.lock_purpose()),
+        let allowed = if force {
+            true
+        } else if verb.leaves_etcd_cluster() {
+            self.may_leave(at)
+        } else {
+            self.may_go_down(at, verb.lock_purpose())
         };
         if allowed {
             let operations = &mut self.machines[at].operations;

@@ -151,10 +151,12 @@ impl MachineHandler {
         let Some(own) = members.iter().find(is) else {
             return Ok(Vec::new());
         };
-        let quorum = match leaves {
-            true if members.len() == 1 => Some("this is the last etcd member, so the reset destroys the cluster: save its data with machinectl etcd snapshot, and reset it with --force".to_owned()),
-            true => removal_refusal(&members, own.id),
-            false => machine_plan::membership::downtime_refusal(&members, own.id),
+        let quorum = if !leaves {
+            machine_plan::membership::downtime_refusal(&members, own.id)
+        } else if members.len() == 1 {
+            Some("this is the last etcd member, so the reset destroys the cluster: save its data with machinectl etcd snapshot, and reset it with --force".to_owned())
+        } else {
+            removal_refusal(&members, own.id)
         };
         // If the lock cannot be read now, the operation waits for it later.
         let lock = control.lock_holder().await.ok().flatten();
