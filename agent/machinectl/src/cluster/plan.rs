@@ -119,7 +119,8 @@ pub(super) fn context_nodes(state: &LocalCluster) -> Vec<ContextNode> {
 pub(super) fn generate_configs(
     state: &LocalCluster,
     secrets: &ClusterSecrets,
-    (args, version): (&CreateClusterArgs, &str),
+    args: &CreateClusterArgs,
+    version: &str,
     speed: HostSpeed,
 ) -> Result<Vec<Secret>, Failure> {
     let first = state
@@ -168,7 +169,7 @@ pub(super) fn generate_configs(
     let generated =
         generate::generate_node_documents(&description, secrets, std::time::SystemTime::now())
             .map_err(|error| Failure::refused(error.to_string()))?;
-    let disabled_flags = flags_to_disable((args, version), speed);
+    let disabled_flags = flags_to_disable(args, version, speed);
     let streams = generated
         .iter()
         .zip(&state.machines)
@@ -197,7 +198,8 @@ pub(super) fn generate_configs(
 /// features that an emulated machine is too slow for and a small cluster does not need
 /// (docs/decisions/0008).
 fn flags_to_disable(
-    (args, version): (&CreateClusterArgs, &str),
+    args: &CreateClusterArgs,
+    version: &str,
     speed: HostSpeed,
 ) -> Vec<(&'static str, &'static str)> {
     if speed.kvm {
@@ -298,11 +300,11 @@ mod tests {
         let speed = |kvm| HostSpeed { kvm, factor: 1.0 };
         let (one, three) = (args(1, 0), args(3, 0));
         let fairness = ("apiServer", "enable-priority-and-fairness");
-        assert_eq!(flags_to_disable((&one, "v1.20.2"), speed(false)).len(), 3);
-        assert_eq!(flags_to_disable((&one, "v1.20.2"), speed(true)), []);
-        assert_eq!(flags_to_disable((&one, "v1.25.0"), speed(false)).len(), 2);
+        assert_eq!(flags_to_disable(&one, "v1.20.2", speed(false)).len(), 3);
+        assert_eq!(flags_to_disable(&one, "v1.20.2", speed(true)), []);
+        assert_eq!(flags_to_disable(&one, "v1.25.0", speed(false)).len(), 2);
         assert_eq!(
-            flags_to_disable((&three, "v1.20.2"), speed(false)),
+            flags_to_disable(&three, "v1.20.2", speed(false)),
             [fairness]
         );
     }
@@ -324,8 +326,7 @@ mod tests {
             let state = new_local_cluster_state(&args).unwrap();
             let speed = HostSpeed { kvm, factor: 1.0 };
             let newest = KubernetesVersion::NEWEST.to_string();
-            let args = (&args, newest.as_str());
-            let documents = generate_configs(&state, &secrets, args, speed).unwrap();
+            let documents = generate_configs(&state, &secrets, &args, &newest, speed).unwrap();
             assert_eq!(documents.len(), count);
             for (document, machine) in documents.iter().zip(&state.machines) {
                 let bundle =
@@ -339,7 +340,7 @@ mod tests {
                     kvm: false,
                     ..speed
                 };
-                for (component, name) in flags_to_disable(args, emulated) {
+                for (component, name) in flags_to_disable(&args, &newest, emulated) {
                     let no = json!({ "name": name, "value": "false" });
                     let given = config["cluster"][component]["extraArgs"].as_array();
                     let disabled = given.is_some_and(|given| given.contains(&no));

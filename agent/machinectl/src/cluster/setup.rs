@@ -61,7 +61,7 @@ pub(super) fn create_secrets_configs_and_context(
     let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).map_err(|problems| {
         Failure::failed(format!("cannot parse the secrets that were just generated for the local cluster: {problems}"))
     })?;
-    let configs = plan::generate_configs(&state, &secrets, (args, version), speed)?;
+    let configs = plan::generate_configs(&state, &secrets, args, version, speed)?;
     let mut contexts = session::load_contexts_for_update()?;
     let context = identity::new_context_with_client_cert(
         &args.name,
