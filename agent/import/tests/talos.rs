@@ -89,7 +89,7 @@ fn nic_selector_with_two_conditions_is_rejected_unless_it_requires_an_exact_mac(
     ] {
         assert_rejected(
             &[&chosen("ring0", condition)],
-            &["whose selector expression is not supported"],
+            &["this selector expression is not supported"],
         );
     }
     let whole = r#"link.driver == "igc" && mac(link.permanent_addr) == "58:47:ca:00:00:01""#;
@@ -529,7 +529,7 @@ fn imported_kubernetes_version_omits_the_patch_number() {
 }
 
 #[test]
-fn unsupported_nic_selector_error_names_its_file_and_line() {
+fn unsupported_nic_selector_is_rejected_at_the_selector() {
     let condition = r#"link.driver == "igc" && mac(link.permanent_addr).startsWith("52:54:")"#;
     let alias = document(
         "LinkAliasConfig",
@@ -541,9 +541,20 @@ fn unsupported_nic_selector_error_names_its_file_and_line() {
             &alias,
         ],
         &[
-            "the link alias's NIC selector is at b.yaml:5",
+            "b.yaml:5:",
+            "LinkAliasConfig.selector.match",
+            "so the interface at a.yaml:",
             "link.driver == alone",
         ],
+    );
+    let bond = document(
+        "BondConfig",
+        "name: bond0\nlinks: [ring0]\nbondMode: active-backup",
+    ) + &document("DHCPv4Config", "name: bond0");
+    let errors = import(&[&control_plane_with(&bond), &alias]).unwrap_err();
+    assert!(
+        errors.contains("b.yaml:5:") && !errors.contains("BondConfig"),
+        "{errors}"
     );
 }
 

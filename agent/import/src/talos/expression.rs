@@ -5,7 +5,7 @@
 use machine_config::ValueError;
 use serde_json::{Map, Value};
 
-use super::links::{ANY_ETHERNET_NIC, NicSelection};
+use super::links::{ANY_ETHERNET_NIC, NicSelection, SUPPORTED_NIC_SELECTORS_HINT};
 
 /// The CEL disk properties that have a disk selector field, as (property, field).
 const DISK_PROPERTIES: [(&str, &str); 4] = [
@@ -95,7 +95,7 @@ pub(super) fn parse_link_selector(text: &str) -> (NicSelection, Vec<String>) {
     }
     let error = || {
         let error = ValueError::new("refers to a NIC whose selector expression is not supported");
-        error.with_hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
+        error.with_hint(SUPPORTED_NIC_SELECTORS_HINT)
     };
     let chosen = match (address, driver) {
         (Some(address), driver) => {

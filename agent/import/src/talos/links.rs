@@ -27,6 +27,9 @@ const OPTIONAL_FIELDS: &[&str] = &[
 /// The name pattern that matches all Ethernet NICs, with both kernel and udev names.
 pub(super) const ANY_ETHERNET_NIC: &str = "e*";
 
+/// The hint for a link alias whose selector expression cannot be converted.
+pub(super) const SUPPORTED_NIC_SELECTORS_HINT: &str = "select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address";
+
 /// The config fields of virtual interfaces that have a list of member interfaces.
 const KINDS_WITH_MEMBERS: [&str; 3] = ["bond", "bridge", "vrf"];
 
@@ -36,6 +39,8 @@ pub(super) struct InterfaceDraft {
     pub(super) origin: ValueOrigin,
     /// The error if the interface's NIC selector cannot be converted.
     pub(super) selector_error: Option<ValueError>,
+    /// The position of an unsupported selector in a link alias that the interface uses.
+    unsupported_alias_selector: Option<ValueOrigin>,
 }
 
 impl InterfaceDraft {
@@ -44,6 +49,7 @@ impl InterfaceDraft {
             fields: Map::new(),
             origin,
             selector_error: None,
+            unsupported_alias_selector: None,
         }
     }
 
@@ -69,6 +75,18 @@ impl InterfaceDraft {
     fn reference_name(&self) -> Option<&str> {
         let name = self.fields.get("name");
         name.or(self.fields.get("hardwareAddress"))?.as_str()
+    }
+
+    /// Whether `name` is this interface's own NIC, one of its members, or its VLAN parent.
+    fn refers_to(&self, name: &str) -> bool {
+        let is_name = |value: Option<&Value>| value.and_then(Value::as_str) == Some(name);
+        let mut members = KINDS_WITH_MEMBERS
+            .iter()
+            .filter_map(|kind| self.fields.get(*kind)?.get("interfaces")?.as_array())
+            .flatten();
+        (!self.is_virtual() && is_name(self.fields.get("name")))
+            || members.any(|member| is_name(member.get("name")))
+            || is_name(self.fields.get("vlan").and_then(|vlan| vlan.get("link")))
     }
 
     pub(super) fn uses_dhcp(&self) -> bool {
@@ -144,6 +162,8 @@ impl InterfaceDraft {
 pub(super) struct InterfaceDrafts {
     links: Vec<InterfaceDraft>,
     aliases: Vec<(String, NicSelection)>,
+    /// The name and selector position of each alias whose selector cannot be converted.
+    unsupported_aliases: Vec<(String, ValueOrigin)>,
     virtual_ips: Vec<(String, ValueOrigin)>,
     rules: Vec<PendingRoutingRule>,
     /// Whether the input uses separate link documents. Talos then leaves NICs that no document
@@ -175,8 +195,16 @@ impl InterfaceDrafts {
         self.links.push(link);
     }
 
-    /// Registers an alias for a NIC.
-    pub(super) fn add_alias(&mut self, name: String, selection: NicSelection) {
+    /// Registers an alias for a NIC. `selector` is the position of the alias's expression.
+    pub(super) fn add_alias(
+        &mut self,
+        name: String,
+        selection: NicSelection,
+        selector: Option<ValueOrigin>,
+    ) {
+        if let Some(selector) = selector.filter(|_| selection.is_err()) {
+            self.unsupported_aliases.push((name.clone(), selector));
+        }
         self.aliases.push((name, selection));
     }
 
@@ -218,7 +246,16 @@ impl InterfaceDrafts {
                 .clone()
                 .unwrap_or_else(|| ValueError::new(""));
             if (link.has_addresses_or_routes() || link.is_virtual()) && !link.is_link_local_only() {
-                state.record_error(&link.origin, error);
+                if let Some(selector) = &link.unsupported_alias_selector {
+                    let message = format!(
+                        "this selector expression is not supported, so the interface at {} cannot be imported",
+                        link.origin.location()
+                    );
+                    let error = ValueError::new(message).with_hint(SUPPORTED_NIC_SELECTORS_HINT);
+                    state.record_error(selector, error);
+                } else {
+                    state.record_error(&link.origin, error);
+                }
             } else {
                 let instead = error.hint.unwrap_or_default();
                 state.record_skipped(&link.origin, &error.message, instead);
@@ -303,6 +340,11 @@ impl InterfaceDrafts {
             })
         };
         for link in &mut self.links {
+            let unsupported = self
+                .unsupported_aliases
+                .iter()
+                .find(|(alias, _)| link.refers_to(alias));
+            link.unsupported_alias_selector = unsupported.map(|(_, selector)| selector.clone());
             if !link.is_virtual()
                 && let Some(selection) = link.fields.get("name").and_then(find)
             {

@@ -42,7 +42,8 @@ pub(super) fn import_link_alias(
         let item = section.take("match");
         let text = item.as_ref().and_then(|item| state.expect_scalar(item));
         let (selection, rest) = expression::parse_link_selector(&text.unwrap_or_default());
-        // The error is reported where the alias is used, which may be in another file.
+        let selector_origin = item.as_ref().map(|item| item.origin.clone());
+        // A skipped interface is reported at its own position, which may be in another file.
         let selection = selection.map_err(|mut error| {
             if let Some(item) = &item {
                 error.message += &format!(
@@ -64,7 +65,7 @@ pub(super) fn import_link_alias(
                 );
             }
         }
-        collected.links.add_alias(name, selection);
+        collected.links.add_alias(name, selection, selector_origin);
     });
 }
 
