@@ -95,20 +95,25 @@ pub fn check_no_etcd_downgrade(
     let (has, proposed) = (render::etcd_version(old), render::etcd_version(new));
     let format_version = |(major, minor)| format!("{major}.{minor}");
     let (current_text, proposed_text) = (format_version(has), format_version(proposed));
-    let (message, hint) = match old.has_etcd_member() {
-        true if proposed < has => (
+    if !old.has_etcd_member() {
+        return Ok(());
+    }
+    let (message, hint) = if proposed < has {
+        (
             format!(
                 "cannot downgrade etcd: the new config would run etcd {proposed_text}, which cannot open the data of etcd {current_text}"
             ),
             "keep cluster.image, or set a kubernetesVersion that comes with a newer etcd",
-        ),
-        true if try_mode && proposed > has => (
+        )
+    } else if try_mode && proposed > has {
+        (
             format!(
                 "cannot upgrade to etcd {proposed_text} in try mode: after a rollback, etcd {current_text} could not open the data"
             ),
             "apply the config permanently instead of in try mode",
-        ),
-        _ => return Ok(()),
+        )
+    } else {
+        return Ok(());
     };
     Err(conflict("cluster.image", message, hint))
 }
