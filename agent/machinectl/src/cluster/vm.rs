@@ -244,7 +244,7 @@ fn option_with_path(prefix: &str, path: &Path, suffix: &str) -> OsString {
 /// host's clock. The guest's own time runs slower, so newly issued certificates would otherwise not
 /// be valid yet.
 const HOST_CLOCK_UNIT: &str = "[Unit]
-Description=Clock after the hardware clock
+Description=Set the system clock from the hardware clock
 DefaultDependencies=no
 [Service]
 ExecStart=/bin/sh -c 'while sleep 5; do date -u -s @$$(cat /sys/class/rtc/rtc0/since_epoch) >/dev/null; done'
