@@ -32,7 +32,8 @@ pub fn dns_forward_file(config: &MachineConfig, facts: &HostFacts) -> Option<Ren
         [] => &facts.nameservers,
         configured => configured,
     };
-    let mut text = "# This machine's DNS servers: the agent keeps them as they are.\n".to_owned();
+    let mut text =
+        "# This machine's DNS servers. The agent keeps this file up to date.\n".to_owned();
     // Inside a pod, a loopback address refers to the pod and not to the host.
     let servers: Vec<&IpAddr> = servers.iter().filter(|ip| !ip.is_loopback()).collect();
     if !servers.is_empty() {

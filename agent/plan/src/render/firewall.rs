@@ -40,7 +40,7 @@ const CNI_TRAFFIC_MATCHES: [&str; 3] = [
 pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
     // Deleting a missing table would fail, so the script declares the table first.
     let mut text = String::from(
-        "# machined's own table, whole: no other table of this host is touched.\n\
+        "# Replaces the machined table. Other tables on this host are not changed.\n\
          table inet machined\ndelete table inet machined\n",
     );
     let filters_input = config.network().firewall.enabled;
@@ -242,10 +242,12 @@ impl InputChainWriter<'_> {
         self.rule(format!(
             "type filter hook input priority {priority}; policy drop;"
         ));
-        self.comment("Whatever else is wrong here: who may change it gets in.");
+        self.comment("The machine API is always reachable, so that a bad rule can be corrected.");
         self.rule(format!("tcp dport {MACHINE_API_PORT} accept"));
         if config.role().is_control_plane() && config.virtual_ip().is_some() {
-            self.comment("VRRP, of who may hold the virtual IP. What a pod sends was forwarded, and may have its node's address.");
+            self.comment(
+                "VRRP from peers. The TTL check rejects pods, which may use their node's address.",
+            );
             for peer in peers {
                 let (ip, hop_limit) = if peer.is_ipv4() {
                     ("ip", "ip ttl")
@@ -260,9 +262,7 @@ impl InputChainWriter<'_> {
         }
         self.rule("ct state established,related accept");
         for v4 in virtual_ip_families(config) {
-            self.comment(
-                "An address that is about to be another machine's: who comes now finds it there.",
-            );
+            self.comment("Drop new connections to a virtual IP that is moving to another machine.");
             let ip = family_keyword(v4);
             self.rule(format!(
                 "{ip} daddr @{} tcp dport {API_SERVER_PORT} drop",
@@ -270,44 +270,42 @@ impl InputChainWriter<'_> {
             ));
         }
         self.rule("iifname \"lo\" accept");
-        self.comment("What listens on loopback, where kube-proxy lets the kernel route to it.");
+        self.comment("Protect loopback services, because kube-proxy may enable routing to them.");
         self.rule("ip daddr 127.0.0.0/8 drop");
-        self.comment("ICMP of both families: errors, echo, neighbours and routers.");
+        self.comment("ICMP and ICMPv6: errors, echo, and neighbour and router discovery.");
         self.rule("meta l4proto { 1, 58 } accept");
-        self.comment("What DHCP servers answer.");
+        self.comment("DHCP replies.");
         self.rule("udp sport 67 udp dport 68 accept");
         self.rule("ip6 saddr fe80::/10 udp sport 547 udp dport 546 accept");
         self.accept_ingress(&config.network().firewall.ingress);
         if !config.role().is_kubernetes_node() {
-            self.comment("etcd for the cluster's machines alone.");
+            self.comment("etcd, only from the cluster's machines.");
             self.accept_from(TrafficSource::Nodes, "tcp dport 2379-2380");
             self.text.push_str("    }\n");
             return self.text;
         }
         if config.role().is_control_plane() {
-            self.comment("The API server; etcd for nodes alone, not for their pods.");
+            self.comment("The API server from anywhere; etcd only from nodes, not from pods.");
             self.rule(format!("tcp dport {API_SERVER_PORT} accept"));
             self.accept_from(TrafficSource::Nodes, "tcp dport 2379-2380");
             self.rule("tcp dport 2379-2380 drop");
         }
-        self.comment("kubelet, and what says that kube-proxy is well.");
+        self.comment("kubelet, and kube-proxy's health check.");
         let [kubelet, kube_proxy] = KUBELET_PORTS;
         self.accept_from(
             TrafficSource::Nodes,
             &format!("tcp dport {{ {kubelet}, {kube_proxy} }}"),
         );
         if config.network_addon().needs_ports_between_nodes() {
-            self.comment("The pod network between nodes, which is not ours.");
+            self.comment("Traffic of a third-party pod network between nodes.");
             for matcher in CNI_TRAFFIC_MATCHES {
                 self.accept_from(TrafficSource::Nodes, matcher);
             }
         }
-        self.comment(
-            "Who announces addresses of services (MetalLB) speaks to the others of its kind.",
-        );
+        self.comment("MetalLB's memberlist traffic between nodes.");
         self.accept_from(TrafficSource::Nodes, "meta l4proto { 6, 17 } th dport 7946");
         self.accept_services(config, node_ip);
-        self.comment("Pods reach the machine that they run on.");
+        self.comment("Traffic from pods to the host.");
         self.accept_from(TrafficSource::Pods, "");
         self.text.push_str("    }\n");
         self.text
@@ -315,7 +313,7 @@ impl InputChainWriter<'_> {
 
     /// Accepts service traffic that ends on this machine.
     fn accept_services(&mut self, config: &MachineConfig, node_ip: IpAddr) {
-        self.comment("Services, also those that lead to this machine itself.");
+        self.comment("Services, including those with an endpoint on this machine.");
         self.rule("ct status dnat accept");
         let ports = format_range_excluding(node_ports(config), &KUBELET_PORTS);
         if !ports.is_empty() {
