@@ -2,6 +2,7 @@
 //! receives the file; the privileged `machined-release@` unit writes it to disk.
 
 mod config_check;
+mod grpc_status;
 mod receive;
 mod slot;
 mod write;
@@ -26,7 +27,7 @@ use crate::upgrade::trial::{self, TrialRecord};
 use crate::upgrade::{boot_loader, kernel_arguments};
 
 pub use config_check::{inactive_slot_config_problems, run_accepts_command};
-pub use receive::{extract_release_chunk, receive_release};
+pub use receive::{ReceiveError, extract_release_chunk, receive_release};
 pub(crate) use slot::EMPTY_SLOT_NAME;
 
 /// The trusted root keys for release signatures.

@@ -1,5 +1,4 @@
-//! Receives the parts of a release from a workstation or a control plane machine. Errors are
-//! returned to the sender as gRPC statuses.
+//! Receives the parts of a release from a workstation or a control plane machine.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +11,6 @@ use machined_proto::v1::prepare_upgrade_request::Part;
 use sha2::{Digest, Sha256};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
-use tonic::Status;
 
 use super::RECEIVED_MANIFEST_FILE;
 use crate::durable;
@@ -20,14 +18,36 @@ use crate::durable;
 /// How long the sender may be idle before the upload fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A release could not be received. `E` is the error type of the stream that delivers the release.
+#[derive(Debug, thiserror::Error)]
+pub enum ReceiveError<E> {
+    #[error("{0}")]
+    Transport(E),
+    #[error(
+        "the transfer of the OS release to this machine timed out: no data was received for {} s",
+        IDLE_TIMEOUT.as_secs()
+    )]
+    IdleTimeout,
+    #[error("the release upload ended early: the release file may be truncated")]
+    Truncated,
+    #[error(
+        "release part {part} does not match its signed checksum: the release file may be damaged"
+    )]
+    ChecksumMismatch { part: String },
+    #[error("cannot store the release: {0}")]
+    Store(std::io::Error),
+    #[error("{0}")]
+    EncodeManifest(serde_json::Error),
+}
+
 /// Stores each part in `dir` and verifies it against the manifest, then marks the release as
 /// received. Calls `on_progress` whenever the percentage increases.
-pub async fn receive_release(
+pub async fn receive_release<E>(
     dir: &Path,
     manifest: &ReleaseManifest,
-    blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+    blobs: impl Stream<Item = Result<Vec<u8>, E>> + Unpin,
     on_progress: impl Fn(u32),
-) -> Result<(), Status> {
+) -> Result<(), ReceiveError<E>> {
     let received = write_parts(dir, manifest, blobs, on_progress).await;
     if received.is_err() {
         // The parts would use the space that the next attempt needs.
@@ -36,21 +56,20 @@ pub async fn receive_release(
     received
 }
 
-async fn write_parts(
+async fn write_parts<E>(
     dir: &Path,
     manifest: &ReleaseManifest,
-    mut blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+    mut blobs: impl Stream<Item = Result<Vec<u8>, E>> + Unpin,
     on_progress: impl Fn(u32),
-) -> Result<(), Status> {
-    let failed = |e: std::io::Error| Status::internal(format!("cannot store the release: {e}"));
+) -> Result<(), ReceiveError<E>> {
     // Remove any earlier release to free its space.
     let _ = std::fs::remove_dir_all(dir);
-    durable::make_directories(dir).map_err(failed)?;
+    durable::make_directories(dir).map_err(ReceiveError::Store)?;
     let (total, mut done, mut reported) = (manifest.total_bytes().max(1), 0, 0);
     let mut rest = Vec::new();
     for part in &manifest.parts {
         let path = dir.join(&part.name);
-        let mut file = File::create(&path).await.map_err(failed)?;
+        let mut file = File::create(&path).await.map_err(ReceiveError::Store)?;
         let (mut digest, mut left) = (Sha256::new(), part.bytes);
         while left > 0 {
             if rest.is_empty() {
@@ -58,7 +77,9 @@ async fn write_parts(
             }
             let taken = usize::try_from(left).unwrap_or(usize::MAX).min(rest.len());
             digest.update(&rest[..taken]);
-            file.write_all(&rest[..taken]).await.map_err(failed)?;
+            file.write_all(&rest[..taken])
+                .await
+                .map_err(ReceiveError::Store)?;
             rest.drain(..taken);
             left -= taken as u64;
             done += taken as u64;
@@ -69,18 +90,17 @@ async fn write_parts(
             }
         }
         if HEXLOWER.encode(&digest.finalize()) != part.sha256 {
-            let why = format!(
-                "release part {} does not match its signed checksum: the release file may be damaged",
-                part.name
-            );
-            return Err(Status::invalid_argument(why));
+            return Err(ReceiveError::ChecksumMismatch {
+                part: part.name.clone(),
+            });
         }
         // Only `flush` reports an error from the last write.
-        file.flush().await.map_err(failed)?;
-        file.sync_all().await.map_err(failed)?;
+        file.flush().await.map_err(ReceiveError::Store)?;
+        file.sync_all().await.map_err(ReceiveError::Store)?;
     }
-    let received = serde_json::to_vec(manifest).map_err(|e| Status::internal(e.to_string()))?;
-    durable::write_atomically(&dir.join(RECEIVED_MANIFEST_FILE), &received, 0o600).map_err(failed)
+    let received = serde_json::to_vec(manifest).map_err(ReceiveError::EncodeManifest)?;
+    durable::write_atomically(&dir.join(RECEIVED_MANIFEST_FILE), &received, 0o600)
+        .map_err(ReceiveError::Store)
 }
 
 /// Returns the release data in an upload message. The result is empty if the message is another
@@ -92,29 +112,21 @@ pub fn extract_release_chunk(message: PrepareUpgradeRequest) -> Vec<u8> {
     }
 }
 
-async fn next_chunk(
-    blobs: &mut (impl Stream<Item = Result<Vec<u8>, Status>> + Unpin),
-) -> Result<Vec<u8>, Status> {
-    let timed_out = |_| {
-        Status::deadline_exceeded(format!(
-            "the transfer of the OS release to this machine timed out: no data was received for {} s",
-            IDLE_TIMEOUT.as_secs()
-        ))
-    };
+async fn next_chunk<E>(
+    blobs: &mut (impl Stream<Item = Result<Vec<u8>, E>> + Unpin),
+) -> Result<Vec<u8>, ReceiveError<E>> {
     let next = tokio::time::timeout(IDLE_TIMEOUT, blobs.next())
         .await
-        .map_err(timed_out)?;
-    let next = next.transpose()?.filter(|blob| !blob.is_empty());
-    next.ok_or_else(|| {
-        Status::invalid_argument(
-            "the release upload ended early: the release file may be truncated",
-        )
-    })
+        .map_err(|_| ReceiveError::IdleTimeout)?;
+    let next = next.transpose().map_err(ReceiveError::Transport)?;
+    next.filter(|blob| !blob.is_empty())
+        .ok_or(ReceiveError::Truncated)
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::convert::Infallible;
 
     use futures_util::stream;
 
@@ -132,7 +144,7 @@ mod tests {
             stream::iter(
                 bytes
                     .chunks(chunk_size)
-                    .map(|blob| Ok(blob.to_vec()))
+                    .map(|blob| Ok::<_, Infallible>(blob.to_vec()))
                     .collect::<Vec<_>>(),
             )
         };
@@ -156,10 +168,10 @@ mod tests {
             ),
             (&all[..1020], "upload ended early"),
         ] {
-            let status = receive_release(&folder, &manifest, chunks(bytes, 100), drop)
+            let error = receive_release(&folder, &manifest, chunks(bytes, 100), drop)
                 .await
                 .unwrap_err();
-            assert!(status.message().contains(expected), "{status}");
+            assert!(error.to_string().contains(expected), "{error}");
             assert!(!folder.exists());
         }
     }

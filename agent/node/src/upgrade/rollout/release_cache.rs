@@ -8,17 +8,16 @@ use std::sync::Arc;
 use data_encoding::HEXLOWER;
 use futures_util::{Stream, StreamExt, stream};
 use machine_plan::digest::digest;
-use machine_plan::release::{ReleaseManifest, insufficient_space_message};
+use machine_plan::release::{ReleaseManifest, ReleaseManifestError, insufficient_space_message};
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
 use sha2::{Digest, Sha256};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use tonic::Status;
 
 use crate::durable;
-use crate::upgrade::release;
+use crate::upgrade::release::{self, ReceiveError};
 
 const PARTS_DIR: &str = "parts";
 
@@ -48,6 +47,19 @@ pub struct ReleaseCacheWriter {
 pub struct CachedRelease {
     metadata: UpgradeWish,
     parts: Vec<PathBuf>,
+}
+
+/// A release could not be cached. `E` is the error type of the stream that delivers the release.
+#[derive(Debug, thiserror::Error)]
+pub enum ReleaseCacheError<E> {
+    #[error("{0}")]
+    InvalidManifest(ReleaseManifestError),
+    #[error("{message}")]
+    InsufficientSpace { message: String },
+    #[error("{0}")]
+    Receive(ReceiveError<E>),
+    #[error("cannot store the release in the rollout's release cache: {0}")]
+    Store(std::io::Error),
 }
 
 impl ReleaseCache {
@@ -141,26 +153,22 @@ impl ReleaseCacheWriter {
 
     /// Receives a release and replaces the cached one. If the transfer fails, the cache is left
     /// empty.
-    pub async fn receive_and_replace(
+    pub async fn receive_and_replace<E>(
         &self,
         metadata: &UpgradeWish,
-        blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+        blobs: impl Stream<Item = Result<Vec<u8>, E>> + Unpin,
         on_progress: impl Fn(u32),
-    ) -> Result<(), Status> {
+    ) -> Result<(), ReleaseCacheError<E>> {
         let manifest = ReleaseManifest::parse(&metadata.manifest)
-            .map_err(|e| Status::failed_precondition(e.to_string()))?;
-        if let Some(why) = self.space_shortage(&manifest) {
-            return Err(Status::failed_precondition(why));
+            .map_err(ReleaseCacheError::InvalidManifest)?;
+        if let Some(message) = self.space_shortage(&manifest) {
+            return Err(ReleaseCacheError::InsufficientSpace { message });
         }
-        let failed = |e: std::io::Error| {
-            Status::internal(format!(
-                "cannot store the release in the rollout's release cache: {e}"
-            ))
-        };
-        self.clear().map_err(failed)?;
+        self.clear().map_err(ReleaseCacheError::Store)?;
         let stored = async {
             release::receive_release(&self.dir.join(PARTS_DIR), &manifest, blobs, on_progress)
-                .await?;
+                .await
+                .map_err(ReleaseCacheError::Receive)?;
             let files = [
                 &metadata.keys,
                 &metadata.keys_signatures,
@@ -172,7 +180,7 @@ impl ReleaseCacheWriter {
                 .try_for_each(|(name, bytes)| {
                     durable::write_atomically(&self.dir.join(name), bytes, 0o600)
                 })
-                .map_err(failed)
+                .map_err(ReleaseCacheError::<E>::Store)
         };
         stored.await.inspect_err(|_| drop(self.clear()))
     }
@@ -239,9 +247,17 @@ impl CachedRelease {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
     use super::*;
     use crate::durable::steps;
     use crate::testing::{Scratch, manifest};
+
+    fn upload<const N: usize>(
+        chunks: [Vec<u8>; N],
+    ) -> impl Stream<Item = Result<Vec<u8>, Infallible>> + Unpin {
+        stream::iter(chunks.map(Ok))
+    }
 
     #[tokio::test]
     async fn cache_serves_a_release_unchanged_and_only_while_it_is_intact() {
@@ -258,11 +274,7 @@ mod tests {
         let (manifest_digest, writer) = (digest(&head.manifest), cache.try_lock().unwrap());
         assert!(cache.try_lock().is_none());
         writer
-            .receive_and_replace(
-                &head,
-                stream::iter([Ok(usr.clone()), Ok(kernel.clone())]),
-                drop,
-            )
+            .receive_and_replace(&head, upload([usr.clone(), kernel.clone()]), drop)
             .await
             .unwrap();
         assert!(cache.find_by_digest(&digest(b"another")).is_none());
@@ -290,13 +302,13 @@ mod tests {
             )
         };
         writer
-            .receive_and_replace(&head, stream::iter([Ok(usr.clone())]), assert_not_served)
+            .receive_and_replace(&head, upload([usr.clone()]), assert_not_served)
             .await
             .unwrap_err();
         assert!(!cache.dir.exists());
 
         writer
-            .receive_and_replace(&head, stream::iter([Ok(usr), Ok(vec![2; 7])]), drop)
+            .receive_and_replace(&head, upload([usr, vec![2; 7]]), drop)
             .await
             .unwrap();
         drop(writer);
@@ -322,7 +334,7 @@ mod tests {
             ..UpgradeWish::default()
         };
         let receive = async |byte| {
-            let blobs = stream::iter([Ok(vec![byte; 16])]);
+            let blobs = upload([vec![byte; 16]]);
             writer.receive_and_replace(&head(byte), blobs, drop).await
         };
         let has = |byte| {

@@ -368,7 +368,7 @@ impl RolloutClient {
                 drop,
             )
             .await
-            .map_err(RemoteError::Rpc)
+            .map_err(|error| RemoteError::Rpc(error.into()))
     }
 }
 
