@@ -60,7 +60,7 @@ pub struct EndpointMonitor(Arc<Mutex<EndpointProbeState>>);
 struct EndpointProbeState {
     pending: bool,
     last_probe: Option<Instant>,
-    failing_since: Option<(Instant, String)>,
+    failing_since: Option<(Instant, KubeError)>,
 }
 
 impl EndpointMonitor {
@@ -99,7 +99,7 @@ impl EndpointMonitor {
                 let result = match probe_endpoint(&client).await {
                     // Ignore a timeout on a control plane: some load balancers do not answer their
                     // own backends.
-                    Err(why) if !(is_backend && why.is_timeout()) => Err(why.to_string()),
+                    Err(why) if !(is_backend && why.is_timeout()) => Err(why),
                     _ => Ok(()),
                 };
                 lock(&all).record(result);
@@ -114,14 +114,14 @@ impl EndpointMonitor {
             )
         });
         let failure = probe.failing_since.as_ref();
-        let failure = failure.map(|(since, why)| (since.elapsed().as_secs(), why.clone()));
+        let failure = failure.map(|(since, why)| (since.elapsed().as_secs(), why.to_string()));
         let (seconds, why) = failure.or(first_pending)?;
         Some(EndpointOutage { seconds, why })
     }
 }
 
 impl EndpointProbeState {
-    fn record(&mut self, result: Result<(), String>) {
+    fn record(&mut self, result: Result<(), KubeError>) {
         let now = Instant::now();
         (self.pending, self.last_probe) = (false, Some(now));
         let since = self.failing_since.as_ref().map_or(now, |(since, _)| *since);
@@ -173,11 +173,13 @@ mod tests {
     #[test]
     fn endpoint_outage_lasts_from_first_failed_probe_until_a_success() {
         let mut probe = EndpointProbeState::default();
-        probe.record(Err("one".to_owned()));
-        let since = probe.failing_since.clone().unwrap().0;
-        probe.record(Err("two".to_owned()));
-        assert_eq!(probe.failing_since, Some((since, "two".to_owned())));
+        probe.record(Err(KubeError::Timeout(1)));
+        let since = probe.failing_since.as_ref().unwrap().0;
+        probe.record(Err(KubeError::Timeout(2)));
+        assert!(
+            matches!(probe.failing_since, Some((start, KubeError::Timeout(2))) if start == since)
+        );
         probe.record(Ok(()));
-        assert_eq!(probe.failing_since, None);
+        assert!(probe.failing_since.is_none());
     }
 }
