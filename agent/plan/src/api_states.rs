@@ -31,6 +31,25 @@ pub enum OsUpgradeState {
     RolledBack,
 }
 
+/// A machine's state in a rollout: [`crate::rollout::MachineUpgradeState`] without its data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RolloutMachineState {
+    /// The machine has not been prepared for the current step yet.
+    Pending,
+    /// The machine has passed the step's preflight checks.
+    Prepared,
+    /// The machine is applying the step.
+    Upgrading,
+    /// The machine runs the new version but has not been healthy for long enough yet.
+    Proving,
+    /// The machine runs the new version and has passed the health checks.
+    Done,
+    /// The machine's upgrade failed, which stopped the rollout.
+    Failed,
+    /// The rollout continues without this machine.
+    Skipped,
+}
+
 macro_rules! api_names {
     ($state:ident { $($variant:ident = $name:literal),+ }) => {
         impl $state {
@@ -82,3 +101,26 @@ api_names!(RolloutPhase {
     Aborted = "aborted",
     Done = "done"
 });
+
+api_names!(RolloutMachineState {
+    Pending = "pending",
+    Prepared = "prepared",
+    Upgrading = "upgrading",
+    Proving = "proving",
+    Done = "done",
+    Failed = "failed",
+    Skipped = "skipped"
+});
+
+#[cfg(test)]
+mod tests {
+    use super::RolloutMachineState;
+    use crate::rollout::MachineUpgradeState;
+
+    #[test]
+    fn every_machine_state_of_a_rollout_record_can_be_parsed() {
+        for name in MachineUpgradeState::MACHINE_STATE_NAMES {
+            assert!(RolloutMachineState::parse(name).is_some(), "{name}");
+        }
+    }
+}

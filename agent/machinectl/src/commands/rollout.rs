@@ -3,6 +3,7 @@
 
 pub(crate) mod display;
 
+use machine_plan::api_states::RolloutMachineState;
 use machine_plan::rollout::RolloutPhase;
 use std::time::Duration;
 
@@ -107,7 +108,9 @@ async fn warn_about_pods(session: &Session, rollout: &Rollout) {
         crate::target::resolve_targets(&[], &session.context.nodes).unwrap_or_default();
     targets.retain(|target| {
         let mut machines = rollout.machines.iter();
-        machines.any(|machine| machine.name == target.label() && machine.state != "skipped")
+        machines.any(|machine| {
+            machine.name == target.label() && machine.state != RolloutMachineState::Skipped
+        })
     });
     let options = rollout.options.as_ref();
     let max_grace_seconds = options.map_or(0, |options| options.max_grace_seconds);
@@ -186,11 +189,12 @@ impl ControlPlaneClient {
     ) -> Result<Rollout, Failure> {
         let mut progress = ProgressPrinter::new("rollout");
         // Do not print states that were reached earlier; the final table shows them.
-        for machine in rollout
-            .machines
-            .iter()
-            .filter(|machine| !matches!(machine.state.as_str(), "upgrading" | "proving"))
-        {
+        for machine in rollout.machines.iter().filter(|machine| {
+            !matches!(
+                RolloutMachineState::parse(&machine.state),
+                Some(RolloutMachineState::Upgrading | RolloutMachineState::Proving)
+            )
+        }) {
             progress.record_without_printing(
                 &machine.name,
                 &display::state_with_reason(&machine.state, &machine.message),
