@@ -124,7 +124,7 @@ pub struct SecretsSelectionFacts {
 
 /// The reasons why an import produced no config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot import the config: {} problems", .problems.len())]
+#[error("cannot import the config: {} problem{}", .problems.len(), if self.problems.len() == 1 { "" } else { "s" })]
 pub struct ImportError {
     /// All problems, in input order. Never empty.
     pub problems: Vec<Finding>,

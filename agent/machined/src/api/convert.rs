@@ -41,8 +41,13 @@ pub fn invalid_config_status(problems: &Problems) -> Status {
     }
     let left_out = problems.len() - details.problems.len();
     if left_out > 0 {
+        let problems_are = if left_out == 1 {
+            "problem is"
+        } else {
+            "problems are"
+        };
         let message = format!(
-            "{left_out} more problems are not listed; to see all of the config's problems, run machinectl validate"
+            "{left_out} more {problems_are} not listed; to see all of the config's problems, run machinectl validate"
         );
         details.problems.push(v1::Problem {
             message,

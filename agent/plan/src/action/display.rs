@@ -27,14 +27,15 @@ impl Action {
                 let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
                 format!("control planes {}", addresses.join(", "))
             }
-            Self::ApplyObjects { objects, .. } => format!("{} objects", objects.len()),
+            Self::ApplyObjects { objects, .. } => pluralize(objects.len(), "object"),
             Self::MarkNode { name, .. }
             | Self::UntaintNode { name, .. }
             | Self::AssignPodCidrs { name, .. }
             | Self::DrainNode { name }
             | Self::UncordonNode { name } => format!("node {name}"),
             Self::SetRoutes { add, remove } => {
-                format!("routes to {} nodes' pods", add.len().max(remove.len()))
+                let nodes = pluralize(add.len().max(remove.len()), "node");
+                format!("routes to the pods of {nodes}")
             }
             Self::ApproveServing { name, .. } | Self::TellServing { name, .. } => {
                 format!("certificate request {}", sanitize_for_display(name))
@@ -52,7 +53,7 @@ impl Action {
             }
             // Clients filter events by this value, so it must not change.
             Self::AcquireLock { .. } | Self::ReleaseLock { .. } => "the turn".to_owned(),
-            Self::BackUpEtcd { .. } => "a copy of etcd's data".to_owned(),
+            Self::BackUpEtcd { .. } => "etcd backup".to_owned(),
             Self::DisarmAlarm { id, alarm, .. } => format!("alarm {alarm} of {id}"),
             Self::RestoreEtcd { name, .. } => format!("etcd member {name}"),
             Self::PlaceEtcd { .. } | Self::SetEtcdAside { .. } => "etcd's data".to_owned(),
@@ -62,11 +63,17 @@ impl Action {
             | Self::StopPods { order, .. }
             | Self::GoDown { order }
             | Self::CallOff { order, .. } => order.clone(),
-            Self::FinishBootstrap => "bootstrap order".to_owned(),
+            Self::FinishBootstrap => "cluster bootstrap".to_owned(),
             Self::RecordSettings { .. } => "extra settings".to_owned(),
             Self::PinVersions { .. } => "minor versions".to_owned(),
         }
     }
+}
+
+/// Formats a count with a noun whose plural ends in "s", such as "1 node" or "3 nodes".
+fn pluralize(count: usize, noun: &str) -> String {
+    let suffix = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{suffix}")
 }
 
 impl fmt::Display for Action {

@@ -5,7 +5,7 @@ use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{Rollout, StatusResponse};
 use serde_json::{Value, json};
 
-use crate::output::format_table;
+use crate::output::{format_table, pluralize};
 use crate::{name, time};
 
 /// Returns the most recently updated rollout status among those that the machines report.
@@ -43,13 +43,13 @@ pub(crate) fn summary_line(rollout: &Rollout) -> String {
         next => format!(", {next} is next"),
     };
     format!(
-        "rollout of {}{}: {} of {} machines done{next}; {}",
+        "rollout of {}{}: {} of {} done{next}; {}",
         rollout.version,
         format_current_step(rollout)
             .map(|step| format!(", step {step}"))
             .unwrap_or_default(),
         rollout.done,
-        rollout.total,
+        pluralize(rollout.total as usize, "machine"),
         state_with_reason(&rollout.state, &rollout.message)
     )
 }

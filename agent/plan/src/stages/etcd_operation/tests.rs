@@ -319,7 +319,7 @@ fn machine_rejoins_as_a_learner_after_discarding_its_data() {
     state.orders.bootstrap_ordered = true;
     assert_eq!(
         describe_plan(&state),
-        format!("finish bootstrap order, {aside}")
+        format!("finish cluster bootstrap, {aside}")
     );
     state.orders.bootstrap_ordered = false;
     apply_plan(&mut state);
