@@ -49,11 +49,12 @@ fn documents_and_spec(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
 /// Boots the machine and waits for a console line that contains `words`. Returns the machine and
 /// the value for `-n`.
 pub fn boot_until(
-    (image, shop): (&Image, &TestDir),
+    image: &Image,
+    test_dir: &TestDir,
     spec: &Spec,
     words: &str,
 ) -> anyhow::Result<(Machine, String)> {
-    let machine = Machine::boot(image, shop, spec)?;
+    let machine = Machine::boot(image, test_dir, spec)?;
     machine.console(words, 120)?;
     let node = node_argument(spec, &machine);
     Ok((machine, node))
@@ -61,10 +62,11 @@ pub fn boot_until(
 
 /// Restores a machine that waits for its first config. Returns the machine and the value for `-n`.
 pub fn restore_unconfigured(
-    at: (&Image, &TestDir),
+    image: &Image,
+    test_dir: &TestDir,
     spec: &Spec,
 ) -> anyhow::Result<(Machine, String)> {
-    let machine = snapshot::restore(at, spec, Key::new("unconfigured"), |machine| {
+    let machine = snapshot::restore(image, test_dir, spec, Key::new("unconfigured"), |machine| {
         machine.console("machined: maintenance", 180).map(drop)
     })?;
     let node = node_argument(spec, &machine);
@@ -116,13 +118,14 @@ pub fn bootstrap_cluster(
 ///
 /// Returns the machine, the value for `-n` and a kubeconfig. Use it with [`reusable_control_plane`].
 pub fn restore_ready_cluster(
-    (image, shop): (&Image, &TestDir),
+    image: &Image,
+    test_dir: &TestDir,
     spec: &Spec,
     config: &Path,
 ) -> anyhow::Result<(Machine, String, PathBuf)> {
-    let home = shop.path();
+    let home = test_dir.path();
     let state = Key::new("ready cluster").with_file(config)?;
-    let machine = snapshot::restore((image, shop), spec, state, |machine| {
+    let machine = snapshot::restore(image, test_dir, spec, state, |machine| {
         let node = node_argument(spec, machine);
         machine.console("machined: maintenance", 120)?;
         let kubeconfig = bootstrap_cluster(home, machine, &node, config)?;

@@ -64,7 +64,8 @@ pub(crate) fn files_by_key(
 /// `state` has to cover all inputs of `prepare`. The machine is always restored, also right after
 /// the snapshot was made, so a test behaves the same with and without a cached snapshot.
 pub(crate) fn restore(
-    (image, test_dir): (&Image, &TestDir),
+    image: &Image,
+    test_dir: &TestDir,
     spec: &Spec,
     state: Key,
     prepare: impl FnOnce(&Machine) -> anyhow::Result<()>,

@@ -87,7 +87,7 @@ fn unmountable_state_partition_is_reported_and_the_mount_is_retried() -> anyhow:
         shell: true,
         ..Spec::default()
     };
-    let (mut machine, _) = restore_unconfigured((&image, &test_dir), &spec)?;
+    let (mut machine, _) = restore_unconfigured(&image, &test_dir, &spec)?;
     let corrupt = "dd if=/dev/zero of=/dev/disk/by-partlabel/state bs=1M count=8 conv=fsync";
     machine.sh(corrupt, 60)?;
     machine.cut_power();

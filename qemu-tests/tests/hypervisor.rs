@@ -14,7 +14,7 @@ fn hypervisor_can_freeze_and_shut_down_a_guest_but_not_run_commands() -> anyhow:
         hypervisor: true,
         ..reusable_control_plane(test_dir.path())?.1
     };
-    let (mut machine, _) = restore_unconfigured((&image, &test_dir), &spec)?;
+    let (mut machine, _) = restore_unconfigured(&image, &test_dir, &spec)?;
     let mut hypervisor = Hypervisor::connect(&test_dir, &spec)?;
     let none = json!({});
 
@@ -76,7 +76,7 @@ fn hypervisor_can_freeze_and_shut_down_a_guest_but_not_run_commands() -> anyhow:
     machine.console("reboot: Power down", 120)?;
     machine.wait_for_exit(30)?;
 
-    let (mut machine, _) = boot_until((&image, &test_dir), &spec, "machined: maintenance")?;
+    let (mut machine, _) = boot_until(&image, &test_dir, &spec, "machined: maintenance")?;
     let listens =
         "until journalctl -b -u systemd-logind | grep 'Watching system buttons'; do sleep 1; done";
     machine.sh(listens, 120)?;

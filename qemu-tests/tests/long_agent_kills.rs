@@ -15,8 +15,7 @@ fn cluster_survives_agent_kills_unconfirmed_configs_and_a_hung_etcd() -> anyhow:
     let home = test_dir.path();
     let (demo, spec) = reusable_control_plane(home)?;
     let config = demo.join("cp1.yaml").display().to_string();
-    let at = (&image, &test_dir);
-    let (mut machine, node) = restore_unconfigured(at, &spec)?;
+    let (mut machine, node) = restore_unconfigured(&image, &test_dir, &spec)?;
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     // Kill the agent during the bootstrap at growing intervals, so that each kill interrupts a
@@ -34,7 +33,7 @@ fn cluster_survives_agent_kills_unconfirmed_configs_and_a_hung_etcd() -> anyhow:
     check_hung_etcd_is_reported(home, &mut machine, &node)?;
 
     machine.cut_power();
-    let (_machine, node) = boot_until(at, &spec, "cp1 is serving the machine API")?;
+    let (_machine, node) = boot_until(&image, &test_dir, &spec, "cp1 is serving the machine API")?;
     wait_until_settled(home, &node)?;
     test_dir.done();
     Ok(())

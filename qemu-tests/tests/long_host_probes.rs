@@ -49,8 +49,7 @@ fn host_meets_addon_requirements_before_and_after_a_reboot() -> anyhow::Result<(
         .replacen("\ncluster:\n", "\ncluster:\n  proxy: {mode: ipvs}\n", 1);
     put(&config, &text)?;
 
-    let at = (&image, &test_dir);
-    let (mut machine, node) = boot_until(at, &spec, "machined: maintenance")?;
+    let (mut machine, node) = boot_until(&image, &test_dir, &spec, "machined: maintenance")?;
     let kubeconfig = bootstrap_cluster(home, &machine, &node, &config)?;
     create_services(home, &kubeconfig)?;
     machine.sh(
@@ -63,7 +62,8 @@ fn host_meets_addon_requirements_before_and_after_a_reboot() -> anyhow::Result<(
 
     machinectl(home, &["reboot", "-n", &node], 60)?;
     machine.wait_for_exit(300)?;
-    let (mut machine, node) = boot_until(at, &spec, "cp1 is serving the machine API")?;
+    let (mut machine, node) =
+        boot_until(&image, &test_dir, &spec, "cp1 is serving the machine API")?;
     wait_until_settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     machine.sh("grep kept /mnt/data/file", 30)?;

@@ -19,7 +19,7 @@ fn network_config_is_reverted_when_no_gateway_responds() -> anyhow::Result<()> {
     let (image, test_dir) = (Image::from_env()?, TestDir::new("network-taken-back")?);
     let home = test_dir.path();
     let (demo, spec) = reusable_control_plane(home)?;
-    let (mut machine, node) = restore_unconfigured((&image, &test_dir), &spec)?;
+    let (mut machine, node) = restore_unconfigured(&image, &test_dir, &spec)?;
     let config = demo.join("cp1.yaml").display().to_string();
     let plain = std::fs::read_to_string(&config)?;
     let set_network = |addressing: &str| {

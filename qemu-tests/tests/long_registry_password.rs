@@ -82,7 +82,7 @@ fn pods_run_from_a_registry_with_a_private_ca_and_a_password() -> anyhow::Result
     let client = "registries: {company.example: {username: puller, password: example-password}}\n";
     put(&path, &(patched + client))?;
 
-    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &test_dir), &spec, &path)?;
+    let (mut machine, node, kubeconfig) = restore_ready_cluster(&image, &test_dir, &spec, &path)?;
 
     let tools = registry.image("tools")?;
     let pod = |setting: &str| {

@@ -33,7 +33,7 @@ fn cluster_restored_from_a_vm_snapshot_has_the_current_time_and_runs_pods() -> a
         let home = test_dir.path();
         let (demo, spec) = reusable_control_plane(home)?;
         let (mut machine, node, kubeconfig) =
-            restore_ready_cluster((&image, &test_dir), &spec, &demo.join("cp1.yaml"))?;
+            restore_ready_cluster(&image, &test_dir, &spec, &demo.join("cp1.yaml"))?;
 
         let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
         let (earliest, latest) = (now - MAX_CLOCK_ERROR_SECONDS, now + MAX_CLOCK_ERROR_SECONDS);

@@ -63,7 +63,7 @@ fn nfs_and_iscsi_volumes_keep_their_data_across_a_reboot() -> anyhow::Result<()>
     );
     put(&path, &text.replacen("machine:\n", &settings, 1))?;
 
-    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &test_dir), &spec, &path)?;
+    let (mut machine, node, kubeconfig) = restore_ready_cluster(&image, &test_dir, &spec, &path)?;
     let tools = registry.image("tools")?;
     let pods = format!(
         "---\napiVersion: apps/v1\nkind: StatefulSet\nmetadata: {{name: writer}}\nspec:\n  selector: {{matchLabels: {{app: writer}}}}\n  \

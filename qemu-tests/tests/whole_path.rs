@@ -36,8 +36,7 @@ fn new_machine_bootstraps_runs_workloads_and_survives_power_cuts() -> anyhow::Re
                    udevRules: ['SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 10m}\n  swap: {size: 100MiB}\ncluster:\n";
     put(&config, &text.replacen("cluster:\n", refused, 1))?;
     let config = config.display().to_string();
-    let at = (&image, &test_dir);
-    let (machine, node) = boot_until(at, &spec, "machined: maintenance")?;
+    let (machine, node) = boot_until(&image, &test_dir, &spec, "machined: maintenance")?;
 
     check_untrusted_clients_are_rejected(home, &node)?;
     check_all_config_errors_are_reported(home, &node, &config)?;
@@ -47,7 +46,8 @@ fn new_machine_bootstraps_runs_workloads_and_survives_power_cuts() -> anyhow::Re
     // Cut the power right after the config was acknowledged.
     machine.cut_power();
     let (mut machine, node) = boot_until(
-        at,
+        &image,
+        &test_dir,
         &spec,
         "cp1 is serving the machine API with config generation 1",
     )?;
@@ -106,7 +106,8 @@ fn new_machine_bootstraps_runs_workloads_and_survives_power_cuts() -> anyhow::Re
     )?;
     machine.cut_power();
     let (mut machine, node) = boot_until(
-        at,
+        &image,
+        &test_dir,
         &spec,
         "cp1 is serving the machine API with config generation 4",
     )?;

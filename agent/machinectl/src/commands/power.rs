@@ -48,7 +48,7 @@ pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), 
         async move {
             went_down.set(false);
             let before = request_reboot(session, &target, args.power).await?;
-            wait_for_reboot(session, &target, (&before, went_down), timeout).await
+            wait_for_reboot(session, &target, &before, went_down, timeout).await
         }
     });
     report_rolling_reboot(session, args, done.await, went_down.get())
@@ -76,13 +76,14 @@ async fn request_reboot(
 async fn wait_for_reboot(
     session: &Session,
     target: &Target,
-    before: (&str, &Cell<bool>),
+    before: &str,
+    down: &Cell<bool>,
     timeout: Duration,
 ) -> Result<Duration, Failure> {
     let started = Instant::now();
     let mut progress = ProgressPrinter::new(target.label());
     progress.print_if_changed("reboot", "requested");
-    wait::until_rebooted_and_ready(session, target, before, timeout, &mut progress).await?;
+    wait::until_rebooted_and_ready(session, target, before, down, timeout, &mut progress).await?;
     Ok(started.elapsed())
 }
 

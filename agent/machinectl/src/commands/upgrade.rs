@@ -307,7 +307,7 @@ async fn switch_slot(
     let (started, down) = (Instant::now(), Cell::new(false));
     let left = || timeout.saturating_sub(started.elapsed()).max(POLL_INTERVAL);
     progress.print_if_changed("upgrade", &format!("rebooting into version {version}"));
-    wait::until_rebooted(session, target, (&before, &down), timeout, progress).await?;
+    wait::until_rebooted(session, target, &before, &down, timeout, progress).await?;
     match tokio::time::timeout(
         left(),
         wait_for_health_checks(session, target, version, progress),

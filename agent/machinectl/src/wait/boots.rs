@@ -12,17 +12,18 @@ use crate::session::Session;
 use crate::target::Target;
 use crate::time;
 
-/// Waits until the machine has rebooted and is ready. `before` holds the previous boot ID, and a
-/// flag that is set once the machine has gone down.
+/// Waits until the machine has rebooted and is ready. `before` is the previous boot ID. `down` is
+/// set once the machine has gone down.
 pub async fn until_rebooted_and_ready(
     session: &Session,
     target: &Target,
-    before: (&str, &Cell<bool>),
+    before: &str,
+    down: &Cell<bool>,
     timeout: Duration,
     progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
     let started = Instant::now();
-    until_rebooted(session, target, before, timeout, progress).await?;
+    until_rebooted(session, target, before, down, timeout, progress).await?;
     let remaining = timeout.saturating_sub(started.elapsed());
     until_goal_with_printer(session, target, WaitGoal::Ready, remaining, progress)
         .await
@@ -33,7 +34,8 @@ pub async fn until_rebooted_and_ready(
 pub async fn until_rebooted(
     session: &Session,
     target: &Target,
-    (before, down): (&str, &Cell<bool>),
+    before: &str,
+    down: &Cell<bool>,
     timeout: Duration,
     progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {

@@ -63,9 +63,14 @@ impl LeafInspectionCache {
     fn check(
         &self,
         leaf: &LeafSpec,
-        (certificate, key, server): (String, Secret, Option<String>),
+        stored: StoredLeaf,
         bundle: &ConfigBundle,
     ) -> Result<ObservedLeafCertificate, CertificateError> {
+        let StoredLeaf {
+            certificate,
+            key,
+            server,
+        } = stored;
         let secrets = bundle.secrets.as_ref();
         let authority = secrets.and_then(|s| ca_certificate(s, leaf.authority));
         let parts = [
@@ -102,19 +107,29 @@ fn digest_of(parts: &[&str]) -> String {
     digest(each.join(" ").as_bytes())
 }
 
-type KeyPairResult = Result<(String, Secret, Option<String>), CertificateError>;
+/// A leaf certificate and its key in PEM format, as read from disk.
+struct StoredLeaf {
+    certificate: String,
+    key: Secret,
+    /// The API server's URL, if the certificate is in a kubeconfig.
+    server: Option<String>,
+}
 
-fn read_pair(certificate: &str, key: &str) -> KeyPairResult {
+fn read_pair(certificate: &str, key: &str) -> Result<StoredLeaf, CertificateError> {
     let read = |path: &str| {
         std::fs::read_to_string(path).map_err(|error| CertificateError::ReadFile {
             path: path.to_owned(),
             error,
         })
     };
-    Ok((read(certificate)?, Secret::new(read(key)?), None))
+    Ok(StoredLeaf {
+        certificate: read(certificate)?,
+        key: Secret::new(read(key)?),
+        server: None,
+    })
 }
 
-fn read_kubeconfig(path: &str) -> KeyPairResult {
+fn read_kubeconfig(path: &str) -> Result<StoredLeaf, CertificateError> {
     let text = Secret::new(std::fs::read_to_string(path).map_err(|error| {
         CertificateError::ReadKubeconfig {
             path: path.to_owned(),
@@ -143,11 +158,11 @@ fn read_kubeconfig(path: &str) -> KeyPairResult {
     };
     let certificate = decode("/users/0/user/client-certificate-data")?;
     let key = Secret::new(decode("/users/0/user/client-key-data")?);
-    Ok((
+    Ok(StoredLeaf {
         certificate,
         key,
-        Some(field("/clusters/0/cluster/server")?.to_owned()),
-    ))
+        server: Some(field("/clusters/0/cluster/server")?.to_owned()),
+    })
 }
 
 /// Generates a key, issues a leaf certificate for it, and writes both to disk.
