@@ -7,6 +7,8 @@
 )]
 
 mod common;
+#[path = "../../config/tests/seed_forms/mod.rs"]
+mod seed_forms;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -266,6 +268,25 @@ fn invalid_config_is_rejected_with_every_problem_and_its_position() {
         let (code, _, err) = run(&home, &["validate", "bad.yaml"]);
         assert_eq!(code, 3, "{bytes:?}: {err}");
         assert!(err.starts_with("error: bad.yaml: "), "{err}");
+    }
+}
+
+#[test]
+fn validate_accepts_and_rejects_the_same_forms_as_the_seed_reader() {
+    let home = home();
+    let validate = |name: &str, bytes: &[u8]| {
+        std::fs::write(home.path().join(name), bytes).unwrap();
+        run(&home, &["validate", name])
+    };
+    for (name, bytes) in seed_forms::accepted() {
+        let (code, out, err) = validate(name, &bytes);
+        assert_eq!(code, 0, "{name}: {err}");
+        let expected = format!("{name}: valid: worker {} ", seed_forms::HOSTNAME);
+        assert!(out.starts_with(&expected), "{out}");
+    }
+    for (name, bytes) in seed_forms::rejected() {
+        let (code, out, err) = validate(name, &bytes);
+        assert_eq!((code, out.as_str()), (3, ""), "{name}: {err}");
     }
 }
 

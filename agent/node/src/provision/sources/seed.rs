@@ -35,7 +35,7 @@ pub async fn read_nocloud_seed(device: &Path) -> anyhow::Result<Option<NoCloudSe
     let systemd = Systemd::default();
     systemd.start(MOUNT_UNIT).await?;
     let seed = tokio::task::spawn_blocking(|| NoCloudSeed {
-        user_data: user_data(),
+        user_data: read_user_data(Path::new(USER_DATA)),
         network_config: network_config(),
     });
     let seed = seed.await;
@@ -43,11 +43,13 @@ pub async fn read_nocloud_seed(device: &Path) -> anyhow::Result<Option<NoCloudSe
     Ok(Some(seed?))
 }
 
-fn user_data() -> anyhow::Result<Secret> {
-    let text = read_untrusted_file(Path::new(USER_DATA))
-        .context("cannot read user-data from the NoCloud seed")?;
+/// Reads `user-data` with the decoder and the parser of `machinectl validate`, so a valid config is
+/// never mistaken for cloud-init data. The caller reports the problems of an invalid config.
+fn read_user_data(path: &Path) -> anyhow::Result<Secret> {
+    let text = read_untrusted_file(path).context("cannot read user-data from the NoCloud seed")?;
     ensure!(
-        !is_cloud_init(text.expose()),
+        !is_cloud_init(text.expose())
+            || machine_config::parse_and_validate(text.expose().as_bytes()).is_ok(),
         "the NoCloud seed's user-data is in cloud-init format; replace it with a MachineConfig"
     );
     Ok(text)
@@ -91,8 +93,38 @@ fn is_cloud_init(text: &str) -> bool {
 }
 
 #[cfg(test)]
+#[path = "../../../../config/tests/seed_forms/mod.rs"]
+mod seed_forms;
+
+#[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn seed_reader_accepts_and_rejects_the_same_forms_as_validate() {
+        let disk = tempfile::tempdir().unwrap();
+        let read = |name: &str, bytes: &[u8]| {
+            let path = disk.path().join(name);
+            crate::durable::write_atomically(&path, bytes, 0o600).unwrap();
+            read_user_data(&path)
+        };
+        for (name, bytes) in seed_forms::accepted() {
+            let text = read(name, &bytes).expect(name);
+            let bundle = machine_config::parse_and_validate(text.expose().as_bytes()).expect(name);
+            assert_eq!(
+                bundle.config.hostname().as_str(),
+                seed_forms::HOSTNAME,
+                "{name}"
+            );
+        }
+        for (name, bytes) in seed_forms::rejected() {
+            let message = read(name, &bytes).expect_err(name).to_string();
+            assert!(
+                message.contains("is in cloud-init format"),
+                "{name}: {message}"
+            );
+        }
+    }
 
     #[tokio::test]
     async fn missing_seed_is_no_error_and_cloud_init_data_is_distinguished_from_machine_config() {
