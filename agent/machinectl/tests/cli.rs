@@ -290,6 +290,47 @@ fn validate_accepts_and_rejects_the_same_forms_as_the_seed_reader() {
     }
 }
 
+/// The `network-config` that Proxmox writes for a VM with a static address.
+const PROXMOX_NETWORK_CONFIG: &str = "\
+version: 1
+config:
+    - type: physical
+      name: eth0
+      mac_address: 'bc:24:11:00:00:01'
+      subnets:
+      - type: static
+        address: '192.0.2.11'
+        netmask: '255.255.255.0'
+        gateway: '192.0.2.1'
+    - type: nameserver
+      address:
+      - '192.0.2.1'
+      search:
+      - 'example'
+";
+
+#[test]
+fn validate_checks_the_network_config_of_a_proxmox_seed() {
+    let home = home();
+    let path = home.path().join("network-config");
+    std::fs::write(&path, PROXMOX_NETWORK_CONFIG).unwrap();
+    assert_eq!(
+        run_ok(&home, &["validate", "network-config"]),
+        "network-config: valid: the network-config of a NoCloud seed\n"
+    );
+    let json = run_ok(&home, &["validate", "network-config", "-o", "json"]);
+    assert_eq!(
+        serde_json::from_str::<serde_json::Value>(&json).unwrap(),
+        serde_json::json!([{ "file": "network-config", "valid": true, "kind": "SeedNetworkConfig" }])
+    );
+
+    let invalid = PROXMOX_NETWORK_CONFIG.replace("192.0.2.11", "192.0.2.311");
+    std::fs::write(&path, invalid).unwrap();
+    let (code, out, err) = run(&home, &["validate", "network-config"]);
+    assert_eq!((code, out.as_str()), (3, ""), "{err}");
+    assert!(err.contains("network-config:8:"), "{err}");
+}
+
 #[test]
 fn validate_reports_missing_files_and_accepts_directories() {
     let home = home();
