@@ -25,7 +25,7 @@ mkdir -p "$STORY_LOGS"
 # However it ends, the disks go; consoles and files of what failed stay. Machines end with the bench by themselves.
 tidy() {
     find "$STORY_LOGS" \( -name '*.qcow2' -o -name '*.erofs*' \) -delete
-    [ -z "$(find "$STORY_LOGS" -name '*.log' -print -quit)" ] || log "logs of what failed are kept in $STORY_LOGS"
+    [ -z "$(find "$STORY_LOGS" -name '*.log' -print -quit)" ] || log "the logs of the failed runs are in $STORY_LOGS"
 }
 trap tidy EXIT
 trap 'kill "$bench"; wait "$bench"; exit 130' INT TERM

@@ -53,13 +53,13 @@ build_base() { # build_base KEY
     work=$(mktemp -d "$bases/.base.XXXXXX")
     # shellcheck disable=SC2064
     trap "rm -rf '$work'" EXIT
-    log "building the base tree, about a minute"
+    log "building the Debian base tree; this takes about a minute"
     sources=$work/pkgmngr/etc/apt/sources.list.d/mkosi.sources
     mkdir -p "$(dirname "$sources")" "$work/workspace" "$work/out" "$bases/.packages"
     image_sources >"$sources"
     mkosi --directory "$here" --package-manager-tree "$work/pkgmngr" --cache-dir "$bases/.packages" \
         --workspace-dir "$work/workspace" --output-dir "$work/out" --force build >"$work/log" 2>&1 </dev/null ||
-        { tail -n 40 "$work/log" >&2; die "mkosi failed"; }
+        { tail -n 40 "$work/log" >&2; die "cannot build the Debian base tree: mkosi failed"; }
     mkdir -p "$work/base/root"
     mv "$work/out/base/usr" "$work/out/base/etc" "$work/base/root/"
     mv "$work/out/base/var/lib/dpkg" "$work/base/"
@@ -203,9 +203,9 @@ kubernetes_version=$("$kubernetes/kubelet" --version | cut -d' ' -f2)
 older=$("$here/older.sh")
 { read -r etcd; read -r containerd; read -r runc; read -r coredns; read -r cni; } \
     < <("$here/components.sh" "etcd${ETCD_MINOR:+-$ETCD_MINOR}" containerd runc coredns cni)
-[ -n "${cni:-}" ] || die "not all components are there"
+[ -n "${cni:-}" ] || die "cannot build the image: components.sh did not build all components"
 for all in "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")"; do
-    tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "$all: older minors are older than the image's own, and named newest first"
+    tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "invalid version list $all: each older minor version must be lower than the image's default version, and they must be listed newest first"
 done
 base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts image_sources) | short_hash)
 base=$bases/$base_key
@@ -214,7 +214,7 @@ flock 9 # two callers would only do the same work twice
 if [ ! -d "$base" ] || [ -n "${DEBIAN_TODAY:-}" ]; then build_base "$base_key"; fi
 
 version=${MACHINED_VERSION:-0.0.0}
-[[ $version =~ ^(0|[1-9][0-9]{0,6})(\.(0|[1-9][0-9]{0,6})){2}$ ]] || die "MACHINED_VERSION=$version: a version has three numbers, such as 1.2.0"
+[[ $version =~ ^(0|[1-9][0-9]{0,6})(\.(0|[1-9][0-9]{0,6})){2}$ ]] || die "invalid MACHINED_VERSION=$version: use three numbers, such as 1.2.0"
 release_keys=$("$here/release-keys.sh")
 floor=$(release_bound RELEASE_FLOOR "$version")
 serial=$(keys_serial "$release_keys")
@@ -229,10 +229,10 @@ if [ ! -d "$out" ]; then
     rm -rf "$images"/.image.*
     work=$(mktemp -d "$images/.image.XXXXXX")
     trap 'rm -rf "$work"' EXIT
-    log "assembling"
+    log "assembling the root file system"
     mkdir "$work/root" "$work/out"
     assemble "$work/root"
-    log "sealing"
+    log "building the initrd and the disk image"
     "$here/initrd/initrd.sh" "$base/root" "$work/out/initrd"
     cp "$base/vmlinuz" "$work/out/vmlinuz"
     "$here/disk.sh" "$base" "$work/root" "$work/out" "$version" "$key"

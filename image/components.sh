@@ -21,7 +21,7 @@ of() {
     case $1 in
     kubernetes)
         [ -z "${KUBERNETES_MINOR:-}" ] || [ "$KUBERNETES_MINOR" = "$(minor_of go.mod)" ] || modfile=$KUBERNETES_MINOR.mod
-        [ -e "$here/components/kubernetes/$modfile" ] || die "KUBERNETES_MINOR=$KUBERNETES_MINOR: there are $(minors)"
+        [ -e "$here/components/kubernetes/$modfile" ] || die "unsupported KUBERNETES_MINOR=$KUBERNETES_MINOR: choose one of $(minors)"
         module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace
         links=(kubelet kube-apiserver kube-controller-manager kube-scheduler kube-proxy)
         what=(. k8s.io/kubernetes/cmd/kubectl k8s.io/kubernetes/cmd/kubeadm)
@@ -40,7 +40,7 @@ of() {
         mapfile -t links < <(sed -n "s#^\t$module/plugins/.*/##p" "$here/components/cni/go.mod")
         ;;
     conformance) module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace what=(tool) suite=k8s.io/kubernetes/test/e2e ;;
-    *) die "$1 is none of kubernetes, etcd, etcd-3.6, containerd, runc, coredns, cni, conformance" ;;
+    *) die "unknown component $1: choose one of kubernetes, etcd, etcd-3.6, containerd, runc, coredns, cni, conformance" ;;
     esac
     version=$(version_in "$here/components/$1/$modfile" "$module")
     case $1 in
@@ -100,20 +100,20 @@ build() { # build NAME PLACE
     export GOCACHE=$store/.cache/build GOMODCACHE=$store/.cache/modules
     mkdir -p "$work/out"
     cd "$here/components/$name"
-    log "$name $version: fetching its source"
+    log "$name $version: downloading the source code"
     local its=("${flags[@]}" -modfile="$modfile" -tags "$tags")
     if [ -e overlay.sh ]; then
         ./overlay.sh "$work/overlay" >"$work/overlay.json"
         its+=(-overlay "$work/overlay.json")
     fi
     go list "${its[@]}" -deps -f '{{if .Stale}}{{.ImportPath}}{{end}}' "${what[@]}" ${suite:+"$suite"} >"$work/stale" 2>"$work/log" ||
-        { grep -v '^go: downloading' "$work/log" >&2; die "the source of $name was not had"; }
+        { grep -v '^go: downloading' "$work/log" >&2; die "cannot download the source code of $name"; }
     total=$(grep -c . "$work/stale" || true)
     log "$name $version: compiling $total packages"
     go build "${its[@]}" -v -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "${what[@]}" ${suite:+"$suite"} 2> >(progress "$total") </dev/null ||
-        die "$name was not built"
+        die "cannot build $name"
     [ -z "$suite" ] || go test -c "${its[@]}" -vet=off -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "$suite" >&2 </dev/null ||
-        die "$suite was not built"
+        die "cannot build the test suite $suite"
     for link in "${links[@]}"; do ln -s "${name%%-*}" "$work/out/$link"; done
     echo "$version" >"$work/out/VERSION"
     chmod 755 "$work/out"
@@ -132,7 +132,7 @@ for name; do
     [ -d "$store/$name-$version-$(key_of "$name")" ] || { missing+=("$name"); left=$((left + $(minutes "$name"))); }
 done
 [ ${#missing[@]} = 0 ] ||
-    log "building ${missing[*]} from source, once: about $(((left + $(nproc) - 1) / $(nproc))) min with $(nproc) processors"
+    log "building ${missing[*]} from source (the result is cached): about $(((left + $(nproc) - 1) / $(nproc))) min with $(nproc) CPU(s)"
 result=()
 for name; do
     of "$name"

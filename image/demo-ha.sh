@@ -23,20 +23,20 @@ show() {
 }
 
 began=$(date +%s)
-at() { printf '\n# %s (%d s after the beginning)\n' "$1" $(($(date +%s) - began)); }
+at() { printf '\n# %s (%d s since the start)\n' "$1" $(($(date +%s) - began)); }
 
 show machinectl cluster create ha --image "$image" --control-planes 3 --workers 1 "$@"
 show kubectl get nodes -o wide
 show machinectl etcd members
 
-at "a machine is lost, and replaced by one with an empty disk"
+at "one control plane fails and is replaced by a machine with an empty disk"
 show machinectl cluster stop ha cp2
 show machinectl etcd members
 show machinectl cluster start ha cp2 --wipe
 show machinectl etcd members
 show kubectl get nodes
 
-at "two of three are lost: the quorum with them"
+at "two of the three control planes fail, so etcd loses quorum"
 show machinectl cluster stop ha cp2
 show machinectl cluster stop ha cp3
 show machinectl etcd health -n cp1 || true
@@ -52,8 +52,8 @@ show kubectl get nodes
 at "done"
 cat <<END
 
-The cluster runs. To use it:
+The cluster is running. To use it:
   export MACHINECTL_CONFIG=$MACHINECTL_CONFIG KUBECONFIG=$KUBECONFIG XDG_STATE_HOME=$home
-To end it, with that set:
+To delete the cluster, run this with the same variables set:
   $machinectl cluster destroy ha
 END

@@ -12,17 +12,17 @@ export MACHINECTL_CONFIG=$home/contexts.yaml KUBECONFIG=$home/machinectl/cluster
 "$machinectl" cluster create demo --image "$image"
 # Ready is the node's word; what every node also runs comes a moment later.
 for name in kube-proxy coredns; do
-    echo "waiting up to 900 s for $name" >&2
+    echo "waiting up to 900 s for $name to be ready" >&2
     kubectl -n kube-system rollout status "daemonset/$name" --timeout=900s >&2
 done
 kubectl get nodes,pods -A
 cat <<END
 
-The cluster runs. To use it:
+The cluster is running. To use it:
   export MACHINECTL_CONFIG=$MACHINECTL_CONFIG KUBECONFIG=$KUBECONFIG XDG_STATE_HOME=$home
-To end it, with that set:
+To delete the cluster, run this with the same variables set:
   $machinectl cluster destroy demo
 END
 # This ran with the image's kubectl before all others.
 PATH=${PATH#"${KUBERNETES_BINARIES:-}:"} command -v kubectl >/dev/null ||
-    printf 'kubectl is not installed here; what this used:\n  alias kubectl=%s/kubectl\n' "$(readlink -f "$(dirname "$machinectl")")"
+    printf 'kubectl is not installed. To use the kubectl that the demo used:\n  alias kubectl=%s/kubectl\n' "$(readlink -f "$(dirname "$machinectl")")"

@@ -10,8 +10,8 @@ here=$(dirname "$(readlink -f "$0")")
 
 binaries=(kubelet kube-apiserver kube-controller-manager kube-scheduler kube-proxy kubectl kubeadm)
 store=$cache_root/kubernetes
-sha=${KUBERNETES_SERVER_SHA512:?needed with KUBERNETES_SERVER_TARBALL}
-[[ $sha =~ ^[0-9a-f]{128}$ ]] || die "KUBERNETES_SERVER_SHA512 is not 128 lower-case hex digits"
+sha=${KUBERNETES_SERVER_SHA512:?must be set if KUBERNETES_SERVER_TARBALL is set}
+[[ $sha =~ ^[0-9a-f]{128}$ ]] || die "KUBERNETES_SERVER_SHA512 must be 128 lower-case hex digits"
 result=$store/release-${sha:0:16}
 if [ ! -d "$result" ]; then
     mkdir -p "$store"
@@ -19,10 +19,10 @@ if [ ! -d "$result" ]; then
     work=$(mktemp -d "$store/.release.XXXXXX")
     trap 'rm -rf "$work"' EXIT
     cp -- "$KUBERNETES_SERVER_TARBALL" "$work/server.tar.gz"
-    echo "$sha  $work/server.tar.gz" | sha512sum --check --status || die "digest of $KUBERNETES_SERVER_TARBALL differs"
+    echo "$sha  $work/server.tar.gz" | sha512sum --check --status || die "the SHA-512 digest of $KUBERNETES_SERVER_TARBALL does not match KUBERNETES_SERVER_SHA512"
     mkdir "$work/out"
     tar -C "$work/out" --strip-components=3 --no-same-owner -xzf "$work/server.tar.gz" "${binaries[@]/#/kubernetes/server/bin/}" ||
-        die "$KUBERNETES_SERVER_TARBALL is no kubernetes-server-linux-amd64.tar.gz: it lacks some of ${binaries[*]}"
+        die "cannot extract ${binaries[*]} from $KUBERNETES_SERVER_TARBALL: check that the file is a kubernetes-server-linux-amd64.tar.gz"
     chmod 755 "$work/out"
     mv -T "$work/out" "$result" # in one step, so that nobody sees half a result
     keep_newest 3 "$store"

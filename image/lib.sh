@@ -68,7 +68,7 @@ kernel_image() {
 signing() {
     [ -z "${SECUREBOOT_KEY:-}" ] && return
     need_packages sbsigntool
-    printf '%s\n' --secureboot-private-key "$SECUREBOOT_KEY" --secureboot-certificate "${SECUREBOOT_CERTIFICATE:?goes with SECUREBOOT_KEY}"
+    printf '%s\n' --secureboot-private-key "$SECUREBOOT_KEY" --secureboot-certificate "${SECUREBOOT_CERTIFICATE:?must be set if SECUREBOOT_KEY is set}"
 }
 
 # usr_of IMAGE FILE: an image's /usr, as its disk has it (disk.sh).
@@ -151,8 +151,8 @@ debian_unpacked() {
         work=$(mktemp -d "$store/.unpacked.XXXXXX")
         mkdir "$work/sources"
         apt_source deb trixie main >"$work/sources/debian.sources"
-        apt_apart "$work/sources" "$work" install -y --download-only --no-install-recommends "$@" || { rm -rf "$work"; die "$* not had"; }
-        for package in "$work"/archives/*.deb; do dpkg-deb -x "$package" "$work/root" || die "$package was not unpacked"; done
+        apt_apart "$work/sources" "$work" install -y --download-only --no-install-recommends "$@" || { rm -rf "$work"; die "cannot download $* from Debian"; }
+        for package in "$work"/archives/*.deb; do dpkg-deb -x "$package" "$work/root" || die "cannot unpack $package"; done
         mv -T "$work/root" "$place"
         rm -rf "$work"
         keep_newest 2 "$store"
@@ -166,7 +166,7 @@ release_bound() {
     local bound=${!1:-$(sed -n "s/^$1=//p" "$(dirname "${BASH_SOURCE[0]}")/release-bounds.conf")}
     [ "$2" != 0.0.0 ] || bound=0.0.0 # a development build
     [[ $bound =~ ^[0-9]+(\.[0-9]+){2}$ ]] && printf '%s\n' "$bound" "$2" | sort -CV ||
-        die "$1=$bound: it has to be a version no higher than $2 (image/release-bounds.conf)"
+        die "invalid $1=$bound: the value must be a version no higher than $2 (see image/release-bounds.conf)"
     echo "$bound"
 }
 
@@ -174,7 +174,7 @@ release_bound() {
 keys_serial() {
     local serial
     serial=$(sed -n '/^Serial:/{s/^Serial:[[:space:]]*//; s/[[:space:]]*$//; s/^$/empty/; p; q}' "$1/keys.pem")
-    [[ ${serial:=0} =~ ^[0-9]{1,9}$ ]] || die "$1/keys.pem: the serial number has to be a number of at most nine digits, and is $serial"
+    [[ ${serial:=0} =~ ^[0-9]{1,9}$ ]] || die "$1/keys.pem: the serial number must have at most nine digits, but is $serial"
     echo "$serial"
 }
 

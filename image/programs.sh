@@ -8,7 +8,7 @@ here=$(dirname "$(readlink -f "$0")")
 kubernetes=$("$here/kubernetes.sh")
 older=$("$here/older.sh")
 mapfile -t others < <("$here/components.sh" etcd containerd coredns)
-[ ${#others[@]} = 3 ] || die "not all components are there"
+[ ${#others[@]} = 3 ] || die "cannot collect the binaries: components.sh did not build all components"
 store=$cache_root/programs
 folder=$store/$(echo "$kubernetes ${others[*]}$older" | short_hash)
 if [ ! -d "$folder" ]; then

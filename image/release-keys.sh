@@ -13,9 +13,9 @@ here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
 keys=${RELEASE_KEYS:-$cache_root/release-keys}
 if [ ! -e "$keys/keys.sig" ]; then
-    [ -z "${RELEASE_KEYS:-}" ] || die "$keys lacks keys.sig: $0 says what belongs there"
+    [ -z "${RELEASE_KEYS:-}" ] || die "$keys/keys.sig is missing: see docs/operations/release-keys.md for how to create the release keys"
     need_packages openssl
-    log "creating throwaway release keys in $keys; machines that were installed with other keys refuse releases that these sign"
+    log "creating throwaway release keys in $keys; machines that were installed with other keys reject releases that are signed with these keys"
     mkdir -p "$cache_root"
     work=$(mktemp -d "$cache_root/.release-keys.XXXXXX")
     trap 'rm -rf "$work"' EXIT

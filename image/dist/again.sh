@@ -13,7 +13,7 @@ export RELEASE_KEYS
 
 work=$cache_root/again
 exec 8>"$work.lock"
-flock -n 8 || die "another run uses $work"
+flock -n 8 || die "another reproducibility check is using $work"
 rm -rf "$work"
 mkdir -p "$work/cargo"
 # Where cargo is told to take crates from.
@@ -27,4 +27,4 @@ diff "$first/SHA256SUMS" "$work/dist/SHA256SUMS" ||
     die "these files differ. Compare the two SBOMs to see whether Debian changed between the builds; the second build is in $work"
 cmp "$first/SHA256SUMS.sig" "$work/dist/SHA256SUMS.sig"
 rm -rf "$work"
-log "all $(wc -l <"$first/SHA256SUMS") files are the same"
+log "all $(wc -l <"$first/SHA256SUMS") files are identical in both builds"

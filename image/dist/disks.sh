@@ -9,7 +9,7 @@ work=$(mktemp -d "$out/.disks.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
 # It is written onto a larger disk, so it is no longer than it has to be.
-log "$name.raw.zst"
+log "writing $name.raw.zst"
 zstd -q -9 -T1 "$image/disk.raw" -o "$out/$name.raw.zst"
 
 # The others are the machine's disk themselves, with room for its state.
@@ -19,7 +19,7 @@ truncate -s ${gib}G "$work/disk"
 quietly sfdisk --relocate gpt-bak-std "$work/disk"
 gcc -shared -fPIC -Wall -Wextra -Werror -o "$work/no_chance.so" "$here/no_chance.c"
 convert() { # convert FORMAT OPTION...
-    log "$name.$1"
+    log "writing $name.$1"
     # A VMDK has its own name in it.
     (cd "$out" && LD_PRELOAD=$work/no_chance.so NO_CHANCE_SEED=$(head -c 16 "$image/roothash") \
         qemu-img convert -m 1 -f raw -O "$@" "$work/disk" "$name.$1")

@@ -14,7 +14,7 @@ name=machined-$version
 # Other compilers make other bytes. Go fetches the one that is named.
 rust=$(of_workspace rust-version).0
 [ "$(rustc -V | cut -d' ' -f2)" = "$rust" ] ||
-    die "releases are made with Rust $rust: rustup toolchain install $rust, and set RUSTUP_TOOLCHAIN=$rust"
+    die "releases must be built with Rust $rust: run rustup toolchain install $rust, and set RUSTUP_TOOLCHAIN=$rust"
 export GOTOOLCHAIN=go1.26.8
 PATH=$("$here/../../.ci/tool" go)/bin:$PATH
 need_packages openssl zstd gcc python3
@@ -23,9 +23,9 @@ need_qemu
 # Signatures that nobody can check would show an hour later.
 keys=$(image/release-keys.sh)
 openssl pkeyutl -verify -rawin -pubin -inkey "$keys/root.pem" -in "$keys/keys.pem" -sigfile "$keys/keys.sig" >/dev/null ||
-    die "$keys: keys.sig is not root.pem's signature of keys.pem"
+    die "$keys: cannot verify keys.pem: keys.sig is not a valid signature by the key in root.pem"
 [ "$(openssl pkey -in "$keys/release.key" -pubout)" = "$(openssl pkey -pubin -in "$keys/keys.pem")" ] ||
-    die "$keys: put the public half of release.key first in keys.pem, where openssl looks for it, and sign keys.pem again"
+    die "$keys: put the public key of release.key first in keys.pem, where openssl looks for it, and sign keys.pem again"
 throwaway=
 [ -n "${RELEASE_KEYS:-}" ] || throwaway="This build is signed by a throwaway key. Set RELEASE_KEYS for a release that others install."
 [ -z "$throwaway" ] || log "$throwaway"

@@ -23,7 +23,7 @@ build() {
     local flags=(-trimpath -gcflags=all=-dwarf=false '-ldflags=-s -w')
     export GOBIN=$work/out CGO_ENABLED=0 GOGC=800 GOMEMLIMIT=2GiB
     PATH=$("$here/../../.ci/tool" go)/bin:$PATH
-    log "building three add-ons from source, once: about 10 min of one processor"
+    log "building three add-ons from source (the result is cached): about 10 min on one CPU"
     quietly go install "${flags[@]}" $flannel_plugin
     mv "$GOBIN/flannel" "$GOBIN/flannel-plugin"
     quietly go install "${flags[@]}" $local_path

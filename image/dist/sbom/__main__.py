@@ -39,7 +39,7 @@ def main(image, folder, version, cache):
         client = crates.linked_into(["machinectl"])
         recognize(system + client)
         if silent := [each.purl for each in system + client if not each.expression and not each.licenses]:
-            sys.exit("sbom: no license is known of:\n  " + "\n  ".join(sorted(silent)))
+            sys.exit("sbom: cannot determine the license of these components:\n  " + "\n  ".join(sorted(silent)))
         write_bill(folder, "machined", version, system)
         write_bill(folder, "machinedctl", version, client)
         write_licenses(folder / "licenses.tar.gz", system + client)

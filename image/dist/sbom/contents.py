@@ -60,7 +60,7 @@ def of_image(image, work, cache):
             else:
                 strangers.append(f"{path} of the initrd")
     if strangers:
-        sys.exit("sbom: it is not known where these programs are from:\n  " + "\n  ".join(strangers))
+        sys.exit("sbom: cannot determine which package or component provides these binaries:\n  " + "\n  ".join(strangers))
 
     loader = debian.of_file(image / "base/boot/loader.deb", work / "loader", "debian-14")
     of_debian = [*map(base.component, packages), *map(host.component, of_host), loader]
