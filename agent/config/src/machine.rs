@@ -14,12 +14,13 @@ use crate::types::{
     RunningComponentVersions, SubjectAltName, SyslogSettings, VirtualIp,
 };
 
-/// The validated desired state of one machine. Only [`crate::parse_data_area`] creates it.
+/// The validated desired state of one machine. Only [`crate::parse_and_validate`] creates it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MachineConfig {
     pub(crate) role: Role,
     pub(crate) hostname: Hostname,
     pub(crate) install_disk: DiskSelector,
+    pub(crate) install_mirror: Option<DiskSelector>,
     pub(crate) volumes: Vec<DataVolume>,
     pub(crate) network: NetworkSettings,
     pub(crate) node_ip_subnets: Vec<Cidr>,
@@ -80,6 +81,12 @@ impl MachineConfig {
     #[must_use]
     pub fn install_disk_selector(&self) -> &DiskSelector {
         &self.install_disk
+    }
+
+    /// Selects the second system disk, if the config asks for a RAID1 mirror.
+    #[must_use]
+    pub fn mirror_disk_selector(&self) -> Option<&DiskSelector> {
+        self.install_mirror.as_ref()
     }
 
     /// The data disks and their mount points.

@@ -3,14 +3,17 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// Where to install the OS when the machine boots from the installer image. Ignored after the install.
+/// The system disks, which hold the OS, etcd's data and the machine's state.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Install")]
 pub(crate) struct InstallSection {
-    /// The install disk. Defaults to the only disk that is empty and large enough.
+    /// The disk on which the installer image installs the OS. Defaults to the only disk that is empty and large enough.
     #[serde(default)]
     pub(crate) disk: DiskSection,
+    /// A second system disk, which mirrors the first with RAID1. Must be set in the machine's first config. After a disk has failed,
+    /// an empty disk that matches `mirror` or `disk` is rebuilt automatically. Removing this field does not end the mirroring.
+    pub(crate) mirror: Option<DiskSection>,
 }
 
 /// Selects a disk. Exactly one disk must match all fields that are set. A disk with data is overwritten only if `serial` or `wwn` selects

@@ -20,7 +20,7 @@ pub(crate) struct MachineSection {
     pub(crate) role: Role,
     /// The machine's name and its node name: a lower-case RFC 1123 name of at most 63 characters.
     pub(crate) hostname: String,
-    /// Where to install the OS when the machine boots from the installer image.
+    /// The disk on which the OS is installed, and an optional second disk that mirrors it.
     #[serde(default)]
     pub(crate) install: InstallSection,
     /// Data disks and their mount points.

@@ -60,6 +60,34 @@ pub(super) fn validate_disk_selector(
     }
 }
 
+/// Validates `machine.install.mirror`. `first` is the selector of the install disk.
+pub(super) fn validate_mirror_selector(
+    section: DiskSection,
+    first: &DiskSelector,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> DiskSelector {
+    let mirror = validate_disk_selector(section, at, report);
+    let same = |one: &Option<String>, other: &Option<String>| {
+        let both = one.as_ref().zip(other.as_ref());
+        both.is_some_and(|(one, other)| one.trim().eq_ignore_ascii_case(other.trim()))
+    };
+    if mirror.is_empty() && report.is_subtree_valid(at) {
+        let error = ValueError::new("the disk selector is empty");
+        report.reject_value(
+            at,
+            error.with_hint("select the second disk, for example {serial: S64GNX0T123456}"),
+        );
+    } else if same(&mirror.serial, &first.serial)
+        || same(&mirror.wwn, &first.wwn)
+        || same(&mirror.path, &first.path)
+    {
+        let error = ValueError::new("selects the same disk as machine.install.disk");
+        report.reject_value(at, error.with_hint("select the machine's second disk"));
+    }
+    mirror
+}
+
 /// The directories in which volumes may be mounted. The OS uses nothing in them except
 /// [`RESERVED_MOUNT_PATHS`].
 const ALLOWED_MOUNT_PARENTS: [&str; 4] = ["/var/lib/", "/var/mnt/", "/mnt/", "/srv/"];

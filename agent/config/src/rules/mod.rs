@@ -132,6 +132,10 @@ pub(crate) fn validate_machine_config(
         &at.key("install").key("disk"),
         report,
     );
+    let install_mirror = machine.install.mirror.map(|section| {
+        let at = at.key("install").key("mirror");
+        install::validate_mirror_selector(section, &install_disk, &at, report)
+    });
     let volumes = install::validate_data_volumes(
         machine.volumes,
         machine.role != Role::Worker,
@@ -212,6 +216,7 @@ pub(crate) fn validate_machine_config(
         role: machine.role,
         hostname: hostname?,
         install_disk,
+        install_mirror,
         volumes,
         network,
         node_ip_subnets,

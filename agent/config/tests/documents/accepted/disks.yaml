@@ -1,4 +1,4 @@
-# A machine with disks of its own: one for the system, two for pods' data.
+# A machine with disks of its own: two for the system, two for pods' data.
 apiVersion: machined/v1
 kind: MachineConfig
 machine:
@@ -6,6 +6,7 @@ machine:
   hostname: w1
   install:
     disk: {model: "Samsung SSD 9*", size: ">= 400 GB"}
+    mirror: {serial: S64GNX0T654321}
   volumes:
     - name: longhorn
       disk: {serial: S64GNX0T123456}
