@@ -73,7 +73,7 @@ missing=$(awk -F'[: ]+' '
     FILENAME == "modules.alias" { if ($2 ~ /^(acpi.*|pci|usb|virtio|vmbus|xen)$/) takes[$NF]; next }
     $1 ~ /drivers\/(ata|block|message|mmc|nvdimm|nvme|scsi|usb\/storage)\// && !/scsi_transport_iscsi/ && name($1) in takes && !($1 in there)
     ' "${root%/*}/initrd.modules" modules.alias modules.dep | cut -d: -f1)
-[ -z "$missing" ] || { echo "modules.list: these lead to disks, and are not in the initrd: ${missing//$'\n'/ }" >&2; exit 1; }
+[ -z "$missing" ] || { echo "modules.list: these storage drivers are missing from the initrd (prefix them with +): ${missing//$'\n'/ }" >&2; exit 1; }
 
 # Every device of the table has its driver. The bus writes ids in capitals.
 while IFS=$'\t' read -r ids class driver what; do
@@ -83,7 +83,7 @@ while IFS=$'\t' read -r ids class driver what; do
     # shellcheck disable=SC2086 # four words
     alias=$(printf 'pci:v0000%sd0000%ssv00000000sd00000000bc%ssc%s' $numbers)i$interface
     modprobe --dirname "$root" --set-version "$version" --resolve-alias "$alias" | grep -qx "$driver" ||
-        { echo "devices.tsv: nothing here is $driver for $what ($ids)" >&2; exit 1; }
+        { echo "devices.tsv: the image has no driver $driver for $what ($ids)" >&2; exit 1; }
     case $class in
     01* | 0c0[34])
         tr - _ <"${root%/*}/initrd.modules" | grep -q "/$driver\.ko$" ||
