@@ -5,9 +5,9 @@ use anyhow::{Context, bail};
 use machine_node::etcd::backup;
 use machine_node::host::hardware_watchdog;
 use machine_node::kube::kubelet_state;
-use machine_node::provision::reset;
 use machine_node::provision::reset::ResetStep;
-use machine_node::storage::{swap, volumes};
+use machine_node::provision::{mirror_boot, mirror_setup, reset};
+use machine_node::storage::{mirror, swap, volumes};
 use machine_node::upgrade::release::ReleaseStep;
 use machine_node::upgrade::{kernel_arguments, release, trial};
 
@@ -33,6 +33,12 @@ pub enum Command {
     /// Validates a config on stdin. The agent of another version calls this before an upgrade or a rollback.
     Accepts,
     Reset(ResetStep),
+    /// Schedules the conversion of a single disk to a mirror, for a machine's first config.
+    MirrorSetup,
+    /// Starts a mirror's arrays at boot.
+    MirrorStart,
+    /// Watches a mirror's arrays, and rebuilds them onto a replacement disk.
+    MirrorMonitor,
     EtcdBackup,
     /// Uploads etcd backups to S3.
     EtcdSend,
@@ -62,6 +68,9 @@ impl Command {
             ["reset", "start"] => Self::Reset(ResetStep::Start),
             ["reset", "stay"] => Self::Reset(ResetStep::Cancel),
             ["reset", "wipe"] => Self::Reset(ResetStep::Wipe),
+            ["mirror", "setup"] => Self::MirrorSetup,
+            ["mirror", "start"] => Self::MirrorStart,
+            ["mirror", "monitor"] => Self::MirrorMonitor,
             ["etcd-backup"] => Self::EtcdBackup,
             ["etcd-send"] => Self::EtcdSend,
             ["watchdog"] => Self::Watchdog,
@@ -90,6 +99,9 @@ impl Command {
             Self::Release(step) => runtime.block_on(release::run_release_step(step)),
             Self::Accepts => release::run_accepts_command(),
             Self::Reset(step) => runtime.block_on(reset::run_reset_step(step)),
+            Self::MirrorSetup => runtime.block_on(mirror_setup::prepare_conversion()),
+            Self::MirrorStart => runtime.block_on(mirror_boot::start_mirror()),
+            Self::MirrorMonitor => runtime.block_on(mirror::run_mirror_monitor()),
             Self::EtcdBackup => runtime.block_on(backup::run_backup_job()),
             Self::EtcdSend => runtime.block_on(backup::run_upload_job()),
             Self::Watchdog => runtime.block_on(hardware_watchdog::apply_configured_setting()),

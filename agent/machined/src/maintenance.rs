@@ -14,7 +14,7 @@ use machine_config::installer_data::InstallerData;
 use machine_node::ledger::Ledger;
 use machine_node::network::interfaces;
 use machine_node::provision::install::{Installer, installer_image};
-use machine_node::provision::sources;
+use machine_node::provision::{mirror_setup, sources};
 use machine_node::{EventSink, boot};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
@@ -49,21 +49,37 @@ pub async fn run_until_machine_has_config(
     });
     let shown_code = DisplayedCode::default();
     let anchor = choose_trust_anchor(settings.enrolment.as_ref(), &shown_code)?;
+    let installer = installer.map(|installer| RunningInstaller {
+        installer,
+        settings,
+    });
     tokio::select! {
-        ended = wait_for_config(socket, anchor, (ledger, audit, board), (installer, settings), stop) => ended,
+        ended = wait_for_config(socket, anchor, ledger, audit, board, installer, stop) => ended,
         never = announce_addresses(shown_code) => match never {},
     }
+}
+
+/// The installer of a machine that has booted from an installer image, with the image's settings.
+struct RunningInstaller {
+    installer: Arc<Installer>,
+    settings: InstallerData,
 }
 
 async fn wait_for_config(
     socket: Arc<TcpListener>,
     anchor: EnrolmentAuthMethod,
-    (ledger, audit, board): (Arc<Ledger>, AuditLog, Arc<StatusBoard>),
-    (installer, settings): (Option<Arc<Installer>>, InstallerData),
+    ledger: Arc<Ledger>,
+    audit: AuditLog,
+    board: Arc<StatusBoard>,
+    installer: Option<RunningInstaller>,
     stop: CancellationToken,
 ) -> anyhow::Result<MaintenanceOutcome> {
     let has_enrolment = matches!(anchor, EnrolmentAuthMethod::Credential(_));
-    if let Some(installer) = installer {
+    if let Some(RunningInstaller {
+        installer,
+        settings,
+    }) = installer
+    {
         tokio::spawn(unattended::run_unattended_install(
             Arc::clone(&installer),
             settings,
@@ -154,6 +170,11 @@ async fn load_from_sources(
         return Ok(None);
     };
     let accepted = api::validate_discovered_config(found).await?;
+    if mirror_setup::needs_conversion(&accepted.bundle.config) {
+        let scheduled = api::convert_to_mirror_and_reboot(ledger, &accepted).await;
+        scheduled.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
+        return std::future::pending().await;
+    }
     let ledger = Arc::clone(ledger);
     let stored = tokio::task::spawn_blocking(move || ledger.store_config(accepted)).await?;
     Ok(Some(stored?))

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use machine_node::host::pressure::ResourcePressure;
+use machine_plan::mirror::status::{MemberState, MirrorStatus};
 use machine_plan::observed::Probe;
 use machine_plan::rollout::{MachineUpgradeState, Rollout};
 use prometheus_client::collector::Collector;
@@ -58,7 +59,11 @@ impl Collector for Metrics {
 
 /// Renders all metrics in the OpenMetrics text format. `pressure` is the kernel's pressure stall
 /// information (PSI).
-pub fn render(board: &StatusBoard, pressure: &[ResourcePressure]) -> String {
+pub fn render(
+    board: &StatusBoard,
+    pressure: &[ResourcePressure],
+    mirror: Option<&MirrorStatus>,
+) -> String {
     let mut all = status_metrics(board);
     all.extend(observation_metrics(board));
     all.extend(
@@ -68,6 +73,7 @@ pub fn render(board: &StatusBoard, pressure: &[ResourcePressure]) -> String {
             .flat_map(|rollout| rollout_metrics(rollout)),
     );
     all.extend(pressure_metrics(pressure));
+    all.extend(mirror.into_iter().flat_map(raid_metrics));
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(all)));
     let mut text = String::new();
@@ -334,6 +340,34 @@ fn rollout_metrics(rollout: &Rollout) -> [Metric; 2] {
     ]
 }
 
+fn raid_metrics(mirror: &MirrorStatus) -> [Metric; 2] {
+    let (mut in_sync, mut progress) = (Vec::new(), Vec::new());
+    for array in &mirror.arrays {
+        let labels = vec![("array", array.volume.name().to_owned())];
+        in_sync.push((
+            labels.clone(),
+            number(array.count(MemberState::InSync) as u64),
+        ));
+        progress.extend(
+            array
+                .sync_percent
+                .map(|percent| (labels, f64::from(percent) / 100.0)),
+        );
+    }
+    [
+        gauge(
+            "machined_raid_disks_in_sync",
+            "Number of disks that have a current copy of a RAID1 array's data.",
+            in_sync,
+        ),
+        gauge(
+            "machined_raid_sync_ratio",
+            "Progress of a RAID1 array's rebuild or resync, from 0 to 1.",
+            progress,
+        ),
+    ]
+}
+
 fn pressure_metrics(pressure: &[ResourcePressure]) -> [Metric; 2] {
     let samples = |seconds: fn(&ResourcePressure) -> f64| {
         let sample =
@@ -382,7 +416,7 @@ mod tests {
             waiting: 2.5,
             stalled: 1.0,
         };
-        let text = render(&board, &[waited]);
+        let text = render(&board, &[waited], None);
         let line = text
             .lines()
             .find(|line| line.starts_with("machined_condition_since_seconds{"));
@@ -408,11 +442,11 @@ mod tests {
     #[test]
     fn rollout_state_and_machine_counts_are_exported() {
         let board = StatusBoard::default();
-        assert!(!render(&board, &[]).contains("machined_rollout"));
+        assert!(!render(&board, &[], None).contains("machined_rollout"));
         board.set_rollout(
             Rollout::from_json(include_str!("../../plan/src/rollout/tests/format-1.json")).ok(),
         );
-        let text = render(&board, &[]);
+        let text = render(&board, &[], None);
         assert!(
             text.contains("machined_rollout{version=\"1.2.0\",state=\"stopped\"} 1"),
             "{text}"
@@ -421,6 +455,35 @@ mod tests {
             text.contains("machined_rollout_machines{state=\"failed\"} 1"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn raid_metrics_count_disks_in_sync_and_exist_only_on_a_mirror() {
+        use machine_plan::layout::SystemVolume;
+        use machine_plan::mirror::status::{ArrayMember, ObservedArray};
+        let member = |state| ArrayMember {
+            partition: String::new(),
+            state,
+        };
+        let mirror = MirrorStatus {
+            arrays: vec![ObservedArray {
+                volume: SystemVolume::State,
+                members: [MemberState::InSync, MemberState::Rebuilding]
+                    .map(member)
+                    .into(),
+                sync_percent: Some(25),
+            }],
+            disks: Vec::new(),
+        };
+        let board = StatusBoard::default();
+        let text = render(&board, &[], Some(&mirror));
+        for line in [
+            "machined_raid_disks_in_sync{array=\"state\"} 1",
+            "machined_raid_sync_ratio{array=\"state\"} 0.25",
+        ] {
+            assert!(text.contains(line), "{text}");
+        }
+        assert!(!render(&board, &[], None).contains("machined_raid"));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod data;
 mod etcd;
 mod members;
 mod minors;
+mod mirror;
 mod power;
 mod reset;
 mod secrets;

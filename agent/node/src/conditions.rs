@@ -61,6 +61,8 @@ pub enum ConditionKind {
     UpgradeFailed,
     /// The last reset could not wipe a disk.
     DiskNotWiped,
+    /// A mirrored system disk has failed, is missing or is being rebuilt.
+    RaidDegraded,
     /// A pod writes to a host path that is lost at the next reboot.
     HostPathInMemory,
     /// An action of a reconcile stage failed and will be retried.
@@ -70,7 +72,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
@@ -95,6 +97,7 @@ impl ConditionKind {
         Self::BackupFailed,
         Self::UpgradeFailed,
         Self::DiskNotWiped,
+        Self::RaidDegraded,
         Self::HostPathInMemory,
         Self::StageFailed,
     ];
@@ -127,6 +130,7 @@ impl ConditionKind {
             Self::BackupFailed => "backup-failed",
             Self::UpgradeFailed => "upgrade-failed",
             Self::DiskNotWiped => "disk-not-wiped",
+            Self::RaidDegraded => "raid-degraded",
             Self::HostPathInMemory => "host-path-in-memory",
             Self::StageFailed => "stage-failed",
         }
@@ -202,6 +206,7 @@ impl ConditionKind {
             Self::DiskNotWiped => {
                 "the reset did not wipe the disk, so it still has its data: reset again with --disk SERIAL, or erase it elsewhere"
             }
+            Self::RaidDegraded => "replace the failed disk; machinectl raid status lists the disks",
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
             }

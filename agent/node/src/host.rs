@@ -1,8 +1,10 @@
 //! Adapters for the operating system: systemd, the journal, the running kernel, the firmware and
 //! external commands.
 
+pub(crate) mod boot_order;
 pub mod clock;
 pub mod cmdline;
+pub(crate) mod console;
 pub mod devices;
 pub(crate) mod firmware;
 pub mod hardware_watchdog;

@@ -26,6 +26,8 @@ pub const SEED_NETWORK_CONFIG_FILE: &str = "/var/lib/machined/seed-network-confi
 /// The directory of notes, which are files that last for one boot and record, for example, the
 /// inputs with which each unit was started.
 pub const PER_BOOT_NOTES_DIR: &str = "/run/machined";
+/// The runtime state of a mirror. The initrd creates this directory only on a mirrored machine.
+pub const MIRROR_RUNTIME_DIR: &str = "/run/machined-mirror";
 /// This file exists while the machine prepares to shut down, and makes it give up the virtual IP.
 pub const SHUTDOWN_MARKER_FILE: &str = "/run/machined/leaving";
 

@@ -1,8 +1,12 @@
-//! Disks, data volumes, swap and free space.
+//! Disks, the layout of the system disks, data volumes, swap and free space.
 
 pub mod disk_space;
 pub mod disks;
 mod fsync;
 pub mod host_paths;
+pub mod layout;
+pub mod mirror;
+pub(crate) mod raid;
 pub mod swap;
+pub(crate) mod system_disks;
 pub mod volumes;

@@ -3,6 +3,7 @@
 use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, minor_upgrade_problems};
 use machine_pki::CaKind;
 
+use crate::layout::DiskLayout;
 use crate::minor_versions::{OsImageVersions, PinnedVersions};
 use crate::render;
 
@@ -82,6 +83,19 @@ pub fn check_same_role_and_cluster(
         return Err(conflict("cluster.etcd.runAs", message, LEAVE_AND_WIPE_HINT));
     }
     Ok(())
+}
+
+/// Refuses a mirror on a machine that is in service on a single disk. Converting it would mean
+/// moving file systems that are in use.
+pub fn check_disk_layout(layout: DiskLayout, new: &MachineConfig) -> Result<(), ConfigConflict> {
+    if layout == DiskLayout::Raid1 || new.mirror_disk_selector().is_none() {
+        return Ok(());
+    }
+    Err(conflict(
+        "machine.install.mirror",
+        "cannot add a mirror: this machine is in service on a single disk, and is not converted in place".to_owned(),
+        "run machinectl reset, then apply this config as the machine's first config, and the machine rejoins the cluster; for a cluster's only control plane, first save a snapshot with machinectl etcd snapshot, and restore it with machinectl etcd recover",
+    ))
 }
 
 /// Refuses an etcd downgrade, because etcd cannot open data written by a newer version. Also

@@ -41,7 +41,7 @@ pub const VIRTUAL_IP_UNIT: &str = "keepalived.service";
 /// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
 /// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
 /// only if it starts with [`render::HOSTS_MARKER`].
-pub const MANAGED_PATH_PATTERNS: [&str; 23] = [
+pub const MANAGED_PATH_PATTERNS: [&str; 24] = [
     render::TRUSTED_CAS_FILE,
     render::MODULE_PARAMETERS_FILE,
     "/etc/systemd/network/09-machined-*.network",
@@ -62,6 +62,7 @@ pub const MANAGED_PATH_PATTERNS: [&str; 23] = [
     "/etc/containerd/registries/*",
     "/var/lib/kubelet/machined/config.json",
     render::VOLUMES_FILE,
+    render::MIRROR_SELECTORS_FILE,
     "/etc/keepalived/keepalived.conf",
     "/etc/keepalived/readyz.env",
     BRIDGE_CNI_CONFIG_FILE,

@@ -28,6 +28,8 @@ pub struct Disk {
     pub wwn: String,
     /// The disk's size in bytes.
     pub bytes: u64,
+    /// The disk's logical sector size in bytes.
+    pub sector_bytes: u64,
     /// Whether the disk is an external (USB) device.
     pub usb: bool,
     /// The reason why the disk cannot be used, if any.
@@ -37,15 +39,38 @@ pub struct Disk {
     pub partitions: Vec<DiskPartition>,
 }
 
+impl Disk {
+    /// Returns the first partition with this name.
+    pub fn partition(&self, name: &str) -> Option<&DiskPartition> {
+        self.partitions.iter().find(|part| part.name == name)
+    }
+
+    /// Whether the partition with this device path is on the disk.
+    pub fn has_partition_device(&self, path: &str) -> bool {
+        self.partitions.iter().any(|part| part.path == path)
+    }
+
+    /// Whether `id` is the disk's serial number or WWN.
+    pub fn has_serial_or_wwn(&self, id: &str) -> bool {
+        [&self.serial, &self.wwn]
+            .iter()
+            .any(|own| !own.is_empty() && own.eq_ignore_ascii_case(id.trim()))
+    }
+}
+
 /// A partition of a detected disk.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DiskPartition {
     /// The partition's device path.
     pub path: String,
     /// The partition's name in the partition table.
     pub name: String,
+    /// The partition's UUID in lower case, or an empty string if it has none.
+    pub uuid: String,
     /// Whether the partition contains a file system.
     pub formatted: bool,
+    /// Whether the partition is a member of a software RAID array.
+    pub raid_member: bool,
 }
 
 /// What a disk contains. This determines whether the disk may be overwritten.
@@ -69,7 +94,7 @@ impl DiskContents {
         matches!(self, Self::Installation | Self::DamagedInstallation)
     }
 
-    fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         matches!(self, Self::Empty | Self::UnfinishedInstall)
     }
 }
@@ -283,7 +308,7 @@ fn join_paths(disks: &[&Disk]) -> String {
     paths.join(" and ")
 }
 
-fn refusal_with_disk_list(disks: &[Disk], why: &str, next: &str) -> DiskRefusal {
+pub(crate) fn refusal_with_disk_list(disks: &[Disk], why: &str, next: &str) -> DiskRefusal {
     let list: Vec<String> = disks.iter().map(|disk| format!("\n  {disk}")).collect();
     let list = if list.is_empty() {
         " No disk was detected on this machine; a driver may be missing.".to_owned()
@@ -296,7 +321,7 @@ fn refusal_with_disk_list(disks: &[Disk], why: &str, next: &str) -> DiskRefusal 
     }
 }
 
-fn matches_selector(selector: &DiskSelector, disk: &Disk) -> bool {
+pub(crate) fn matches_selector(selector: &DiskSelector, disk: &Disk) -> bool {
     // Some serial numbers are padded with spaces, and letter case is not significant.
     let same = |selector: &Option<String>, actual: &str| {
         selector.as_ref().is_none_or(|selector| {
@@ -328,6 +353,7 @@ pub(crate) mod tests {
             serial: serial.to_owned(),
             wwn: format!("0x{serial}"),
             bytes: gigabytes * 1_000_000_000,
+            sector_bytes: 512,
             usb: false,
             unusable: None,
             contents: holds,
@@ -461,6 +487,7 @@ pub(crate) mod tests {
             path: "/dev/a1".to_owned(),
             name: "data".to_owned(),
             formatted: true,
+            ..DiskPartition::default()
         };
         let data = || DiskContents::Data("ext4 \"data\"".to_owned());
         let old = Disk {
@@ -509,6 +536,7 @@ pub(crate) mod tests {
             path: format!("/dev/a-{name}"),
             name: name.to_owned(),
             formatted: true,
+            ..DiskPartition::default()
         };
         let own = ["esp", "usr-1", "usr-verity-1", "etcd", "state"];
         let machines = Disk {

@@ -2,6 +2,8 @@
 //! state. A reinstall keeps that state.
 
 use crate::disks::{Disk, DiskContents};
+use crate::layout::SystemVolume;
+use crate::mirror::MirrorId;
 use crate::release::OsVersion;
 
 /// One step of reinstalling the OS on a disk while keeping the machine's data.
@@ -49,16 +51,40 @@ pub struct RecordedOsVersions {
     pub minimum_version: OsVersion,
 }
 
-/// Returns the disk that contains an installed machine, if any. Fails if several disks do.
-pub fn find_disk_with_installation(disks: &[Disk]) -> Result<Option<&Disk>, ReinstallError> {
-    let mut machines = disks.iter().filter(|disk| disk.contents.is_installation());
-    match (machines.next(), machines.next()) {
-        (Some(disk), Some(other)) => Err(ReinstallError::SeveralInstallations {
-            first: disk.path.clone(),
+/// Returns the disks of the installed machine: one disk, the disks of a mirror, or none if no
+/// machine is installed. Fails if the disks belong to several machines.
+pub fn find_installed_disks(disks: &[Disk]) -> Result<Vec<&Disk>, ReinstallError> {
+    let mut installed = disks.iter().filter(|disk| disk.contents.is_installation());
+    let Some(first) = installed.next() else {
+        return Ok(Vec::new());
+    };
+    let together = disks_of_installation(disks, first);
+    match installed.find(|disk| !together.contains(disk)) {
+        Some(other) => Err(ReinstallError::SeveralInstallations {
+            first: first.path.clone(),
             second: other.path.clone(),
         }),
-        (disk, _) => Ok(disk),
+        None => Ok(together),
     }
+}
+
+/// Returns `installed`, followed by the other disks of its mirror if it is part of one.
+pub fn disks_of_installation<'a>(disks: &'a [Disk], installed: &'a Disk) -> Vec<&'a Disk> {
+    let Some(mirror) = MirrorId::from_disk(installed) else {
+        return vec![installed];
+    };
+    let others = disks.iter().filter(|disk| mirror.owns(disk));
+    // A copy of a single system disk has the same partition UUIDs, but is not a RAID member.
+    let is_mirror = others.clone().any(has_raid_state);
+    let others = others.filter(|disk| is_mirror && *disk != installed);
+    [installed].into_iter().chain(others).collect()
+}
+
+/// Whether the disk's state partition is a member of a RAID array.
+pub fn has_raid_state(disk: &Disk) -> bool {
+    SystemVolume::State
+        .partition_on(disk)
+        .is_some_and(|part| part.raid_member)
 }
 
 /// Whether an installer image of version `image_version` should reinstall the OS on this disk.
@@ -153,10 +179,12 @@ mod tests {
                 path: String::new(),
                 name: name.to_owned(),
                 formatted: true,
+                ..DiskPartition::default()
             }];
             assert_eq!(
-                find_disk_with_installation(&disks)
+                find_installed_disks(&disks)
                     .unwrap()
+                    .first()
                     .map_or(Some(false), |disk| should_reinstall(
                         disk,
                         RecordedOsVersions::default(),
@@ -173,7 +201,7 @@ mod tests {
             DiskContents::DamagedInstallation,
         ]
         .map(|holds| disk("/dev/a", "1", 480, holds));
-        assert!(find_disk_with_installation(&two).is_err());
+        assert!(find_installed_disks(&two).is_err());
     }
 
     #[test]
@@ -252,6 +280,7 @@ mod tests {
                 path: String::new(),
                 name: name.to_owned(),
                 formatted: true,
+                ..DiskPartition::default()
             };
             disk.partitions = ["usr-1.1.0", "usr-1.2.0"].map(slot).into();
             let history = RecordedOsVersions {

@@ -4,6 +4,8 @@ use machine_config::DiskSelector;
 use serde::{Deserialize, Serialize};
 
 use crate::disks::{self, DISK_IN_USE_REASON, Disk};
+use crate::layout::DiskLayout;
+use crate::mirror::MirrorId;
 
 /// The data that a reset wipes in addition to the state partition, which is always wiped. The
 /// default value wipes nothing extra.
@@ -75,8 +77,10 @@ pub enum WipeScope {
 pub struct StorageInventory {
     /// All disks attached to the machine.
     pub disks: Vec<Disk>,
-    /// The device path of the state partition.
+    /// The device path of the state partition. On a mirror, either disk's.
     pub state_partition: String,
+    /// Whether the etcd and state partitions are mirrored.
+    pub layout: DiskLayout,
     /// The config's selector for the disk with etcd's data, unless that data is on the system disk.
     pub etcd_disk: Option<DiskSelector>,
     /// The reason why the wipe request cannot be passed to the next boot, if there is one.
@@ -129,12 +133,19 @@ pub fn preview_reset(
          its first config from that device, unless you detach or wipe it"
             .to_owned()
     }));
-    let system_disk = all.iter().find(|disk| {
-        disk.partitions
-            .iter()
-            .any(|part| part.path == storage.state_partition)
-    });
-    let location = system_disk.map_or_else(|| "the system disk".to_owned(), describe_disk);
+    let system_disks = find_system_disks(storage);
+    let location = if system_disks.is_empty() {
+        "the system disk".to_owned()
+    } else {
+        let described: Vec<_> = system_disks.iter().copied().map(describe_disk).collect();
+        described.join(" and ")
+    };
+    if storage.layout == DiskLayout::Raid1 && system_disks.len() == 1 {
+        preview.warnings.push(
+            "the mirror's second disk is not attached, so the reset cannot wipe that disk: it keeps the machine's keys and data"
+                .to_owned(),
+        );
+    }
     preview.lost.push(format!(
         "configs, keys, logs, containers and local etcd backups on {location}"
     ));
@@ -147,12 +158,7 @@ pub fn preview_reset(
             .kept
             .push("etcd data and the machine's cluster membership".to_owned())
     }
-    let has_id = |disk: &Disk, name: &str| {
-        [&disk.serial, &disk.wwn]
-            .iter()
-            .any(|id| !id.is_empty() && id.eq_ignore_ascii_case(name.trim()))
-    };
-    if system_disk.is_none()
+    if system_disks.is_empty()
         && (scope == WipeScope::Everything
             || !named.is_empty()
             || (preview.wipe.etcd && storage.etcd_disk.is_some()))
@@ -164,11 +170,11 @@ pub fn preview_reset(
         return preview;
     }
     for name in named {
-        match all.iter().filter(|disk| has_id(disk, name)).collect::<Vec<_>>()[..] {
+        match all.iter().filter(|disk| disk.has_serial_or_wwn(name)).collect::<Vec<_>>()[..] {
             [] => preview
                 .refused
                 .push(format!("cannot wipe the requested disk: no disk has the serial number or WWN {name:?}")),
-            [disk] if Some(disk) == system_disk => preview.refused.push(format!(
+            [disk] if system_disks.contains(&disk) => preview.refused.push(format!(
                 "disk {name} is the system disk, and a reset keeps the OS on it: remove it from the disks to wipe"
             )),
             [_] => {}
@@ -191,12 +197,12 @@ pub fn preview_reset(
             .kept
             .push("the disk of the etcd volume, because that disk was not found".to_owned());
     }
-    for disk in all.iter().filter(|disk| Some(*disk) != system_disk) {
+    for disk in all.iter().filter(|disk| !system_disks.contains(disk)) {
         let unusable_reason = disk.unusable.filter(|why| *why != DISK_IN_USE_REASON);
         let holds_etcd = Some(disk) == etcd_disk;
         let mut paths = disk.other_paths.iter().chain([&disk.path]);
         let holds_pod_volume = paths.any(|path| storage.pod_volumes.contains(path));
-        let selected = named.iter().any(|name| has_id(disk, name))
+        let selected = named.iter().any(|name| disk.has_serial_or_wwn(name))
             || (holds_etcd && preview.wipe.etcd)
             || (scope == WipeScope::Everything
                 && unusable_reason.is_none()
@@ -238,6 +244,20 @@ pub fn preview_reset(
     preview
 }
 
+/// Returns the disk with the state partition and, on a mirror, every other disk of that mirror.
+fn find_system_disks(storage: &StorageInventory) -> Vec<&Disk> {
+    let disks = storage.disks.iter();
+    let mut with_state = disks.clone();
+    let Some(first) = with_state.find(|disk| disk.has_partition_device(&storage.state_partition))
+    else {
+        return Vec::new();
+    };
+    match MirrorId::from_disk(first).filter(|_| storage.layout == DiskLayout::Raid1) {
+        Some(mirror) => disks.filter(|disk| mirror.owns(disk)).collect(),
+        None => vec![first],
+    }
+}
+
 fn describe_disk(disk: &Disk) -> String {
     let mut facts = vec![disks::DisplaySize(disk.bytes).to_string()];
     let id = if disk.serial.is_empty() {
@@ -269,6 +289,7 @@ mod tests {
             path: state.clone(),
             name: "state".to_owned(),
             formatted: true,
+            ..DiskPartition::default()
         }];
         disks[2].unusable = Some(DISK_IN_USE_REASON);
         disks[3].usb = true;

@@ -79,6 +79,9 @@ pub struct InstallPlan {
     /// The install disk. Empty if the request only listed the disks.
     #[prost(string, tag = "2")]
     pub device: ::prost::alloc::string::String,
+    /// The disk that mirrors the install disk. Empty if there is none.
+    #[prost(string, tag = "3")]
+    pub mirror_device: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Disk {
@@ -98,6 +101,72 @@ pub struct Disk {
     /// Whether the disk holds no data.
     #[prost(bool, tag = "7")]
     pub free: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRaidStatusRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetRaidStatusResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub arrays: ::prost::alloc::vec::Vec<RaidArray>,
+    /// The disks of the mirror and, while the mirror is degraded, the machine's other disks.
+    #[prost(message, repeated, tag = "2")]
+    pub disks: ::prost::alloc::vec::Vec<RaidDisk>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaidArray {
+    /// "etcd" or "state".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// "healthy", "resyncing", "rebuilding", "degraded" or "failed". More values may be added.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// The number of disks that have a complete, current copy of the array's data.
+    #[prost(uint32, tag = "3")]
+    pub disks_in_sync: u32,
+    /// The progress of the rebuild or resync, in percent. 0 in the other states.
+    #[prost(uint32, tag = "4")]
+    pub percent: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaidDisk {
+    /// The device path. Empty if the disk is missing.
+    #[prost(string, tag = "1")]
+    pub device: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub model: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub serial: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub wwn: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// "in-sync", "rebuilding", "failed", "missing", "outdated", "diverged" or "unused". More values may be added.
+    #[prost(string, tag = "6")]
+    pub state: ::prost::alloc::string::String,
+    /// A human-readable description of the data on the disk.
+    #[prost(string, tag = "7")]
+    pub contents: ::prost::alloc::string::String,
+    /// Why ReplaceRaidDisk would refuse this disk now. Empty if the disk would be accepted.
+    #[prost(string, tag = "8")]
+    pub replacement_refusal: ::prost::alloc::string::String,
+    /// The error of the last attempt to rebuild the mirror onto this disk, if it failed.
+    #[prost(string, tag = "9")]
+    pub rebuild_error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceRaidDiskRequest {
+    /// The serial number or WWN of the disk to erase.
+    #[prost(string, tag = "1")]
+    pub disk: ::prost::alloc::string::String,
+    /// Whether to only check the disk, and change nothing.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceRaidDiskResponse {
+    /// The disk as it was before it was erased.
+    #[prost(message, optional, tag = "1")]
+    pub disk: ::core::option::Option<RaidDisk>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionRequest {}
@@ -6119,6 +6188,387 @@ pub mod rollout_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "machine.v1.RolloutService";
     impl<T> tonic::server::NamedService for RolloutServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod raid_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reports and repairs the RAID1 mirror of a machine's system disk.
+    #[derive(Debug, Clone)]
+    pub struct RaidServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RaidServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RaidServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RaidServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RaidServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the state of the arrays and of the disks. Both lists are empty if the machine has a single system disk.
+        pub async fn get_raid_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRaidStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRaidStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.RaidService/GetRaidStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.RaidService", "GetRaidStatus"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Erases a disk and rebuilds a degraded mirror onto it. The rebuild continues in the background.
+        pub async fn replace_raid_disk(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplaceRaidDiskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceRaidDiskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.RaidService/ReplaceRaidDisk",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.RaidService", "ReplaceRaidDisk"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod raid_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RaidServiceServer.
+    #[async_trait]
+    pub trait RaidService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the state of the arrays and of the disks. Both lists are empty if the machine has a single system disk.
+        async fn get_raid_status(
+            &self,
+            request: tonic::Request<super::GetRaidStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRaidStatusResponse>,
+            tonic::Status,
+        >;
+        /// Erases a disk and rebuilds a degraded mirror onto it. The rebuild continues in the background.
+        async fn replace_raid_disk(
+            &self,
+            request: tonic::Request<super::ReplaceRaidDiskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceRaidDiskResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reports and repairs the RAID1 mirror of a machine's system disk.
+    #[derive(Debug)]
+    pub struct RaidServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RaidServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RaidServiceServer<T>
+    where
+        T: RaidService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/machine.v1.RaidService/GetRaidStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRaidStatusSvc<T: RaidService>(pub Arc<T>);
+                    impl<
+                        T: RaidService,
+                    > tonic::server::UnaryService<super::GetRaidStatusRequest>
+                    for GetRaidStatusSvc<T> {
+                        type Response = super::GetRaidStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRaidStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaidService>::get_raid_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRaidStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.RaidService/ReplaceRaidDisk" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReplaceRaidDiskSvc<T: RaidService>(pub Arc<T>);
+                    impl<
+                        T: RaidService,
+                    > tonic::server::UnaryService<super::ReplaceRaidDiskRequest>
+                    for ReplaceRaidDiskSvc<T> {
+                        type Response = super::ReplaceRaidDiskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReplaceRaidDiskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaidService>::replace_raid_disk(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReplaceRaidDiskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RaidServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "machine.v1.RaidService";
+    impl<T> tonic::server::NamedService for RaidServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -356,6 +356,7 @@ impl EnrolmentService for FakeMachine {
                 disk("/dev/sdb", "S2", "ext4 \"photos\""),
             ],
             device: device.into(),
+            ..InstallPlan::default()
         };
         let mut answers = vec![InstallResponse {
             plan: Some(plan),

@@ -4,8 +4,8 @@
 mod key_removal;
 
 use machine_plan::config_change::{
-    check_key_changes, check_kubernetes_version, check_no_etcd_downgrade, check_same_cas,
-    check_same_role_and_cluster,
+    check_disk_layout, check_key_changes, check_kubernetes_version, check_no_etcd_downgrade,
+    check_same_cas, check_same_role_and_cluster,
 };
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,6 +14,7 @@ use machine_config::ConfigBundle;
 use machine_node::ledger::{
     ActivationMode, ConfigEntry, ConfigSubmission, GenerationState, Ledger, RespondingPeers,
 };
+use machine_node::storage::layout::current_layout;
 use machined_proto::v1;
 use similar::TextDiff;
 use tonic::Status;
@@ -46,6 +47,7 @@ pub(super) async fn validate_and_store_config(
     let (text, bundle) = document::parse_config(request.document).await?;
     let current = ledger.active_config();
     let old = current.as_ref().map(|current| &current.bundle);
+    check_disk_layout(current_layout(), &bundle.config).map_err(convert::config_conflict_status)?;
     check_encryption_key_removal(old, &bundle, control).await?;
     let reachable_peers = match mode {
         ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {

@@ -16,6 +16,7 @@ use machine_plan::etcd_health::ObservedEtcdCluster;
 use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::mirror::status::MirrorStatus;
 use machine_plan::recovery::RecoveryPreflight;
 use machine_plan::reset::StorageInventory;
 use machine_plan::snapshot::EncryptedValue;
@@ -157,6 +158,14 @@ pub trait ResetControl: Send + Sync {
     fn delete_node(&self, name: String, operation_id: String) -> BoxFuture<'_, anyhow::Result<()>>;
 }
 
+/// Reports and repairs the mirror of the system disk.
+pub trait MirrorControl: Send + Sync {
+    /// Returns the mirror's state, or `None` if the machine has a single system disk.
+    fn mirror_status(&self) -> Option<MirrorStatus>;
+    /// Requests a rebuild onto the disk with this serial number or WWN, without waiting for it.
+    fn request_disk_replacement(&self, serial_or_wwn: &str) -> Result<(), NodeError>;
+}
+
 /// Combines all the traits through which API handlers control the machine.
 pub trait NodeControl:
     ServiceControl
@@ -167,6 +176,7 @@ pub trait NodeControl:
     + OsUpgradeControl
     + MinorUpgradePreflight
     + ResetControl
+    + MirrorControl
 {
 }
 
@@ -178,7 +188,8 @@ impl<
         + BootstrapTokenControl
         + OsUpgradeControl
         + MinorUpgradePreflight
-        + ResetControl,
+        + ResetControl
+        + MirrorControl,
 > NodeControl for T
 {
 }

@@ -9,6 +9,7 @@
 mod anchor;
 mod attempts;
 mod install;
+mod mirror;
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -16,6 +17,7 @@ use std::time::{Instant, SystemTime};
 use machine_config::ConfigBundle;
 use machine_node::ledger::{ConfigSubmission, Ledger};
 use machine_node::provision::install::Installer;
+use machine_node::provision::mirror_setup;
 use machine_node::provision::sources::DiscoveredConfig;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
@@ -34,6 +36,7 @@ use super::{ApiError, convert, document, peer_of, run_to_completion, server};
 use crate::status::StatusBoard;
 pub use anchor::EnrolmentAuthMethod;
 use attempts::{CodeVerifier, ProofError};
+pub use mirror::convert_to_mirror_and_reboot;
 
 const PROVE_METHOD: &str = "/machine.v1.EnrolmentService/Prove";
 const ENROL_METHOD: &str = "/machine.v1.EnrolmentService/Enrol";
@@ -102,12 +105,29 @@ pub async fn serve_enrolment(
         done,
     )
     .await?;
-    let generation = *enrolled.lock().await;
-    Ok(
-        generation.map_or(MaintenanceOutcome::Stopped, |generation| {
-            MaintenanceOutcome::Enrolled { generation }
-        }),
-    )
+    let accepted = *enrolled.lock().await;
+    Ok(match accepted {
+        Some(AcceptedConfig::Stored(generation)) => MaintenanceOutcome::Enrolled { generation },
+        Some(AcceptedConfig::AwaitingMirror) | None => MaintenanceOutcome::Stopped,
+    })
+}
+
+/// Where an accepted first config is.
+#[derive(Debug, Clone, Copy)]
+enum AcceptedConfig {
+    /// The config is in the ledger, with this generation number.
+    Stored(u64),
+    /// The machine is rebooting to create its mirror, and then stores the config as generation 1.
+    AwaitingMirror,
+}
+
+impl AcceptedConfig {
+    const fn generation(self) -> u64 {
+        match self {
+            Self::Stored(generation) => generation,
+            Self::AwaitingMirror => 1,
+        }
+    }
 }
 
 /// Authorizes enrolment with a trust anchor: requires an admin certificate and allows only
@@ -153,9 +173,9 @@ struct EnrolmentHandler {
     audit: AuditLog,
     // Set if the machine runs from an installer image, which cannot store a config.
     installer: Option<Arc<Installer>>,
-    // The generation of the accepted config. Locked while a config is being stored, so that only
+    // The accepted config. Locked while a config is being stored, so that only
     // one of two concurrent senders succeeds.
-    enrolled: Arc<Mutex<Option<u64>>>,
+    enrolled: Arc<Mutex<Option<AcceptedConfig>>>,
     done: CancellationToken,
 }
 
@@ -255,12 +275,19 @@ impl EnrolmentHandler {
         request: v1::EnrolRequest,
     ) -> Result<v1::EnrolResponse, Status> {
         if request.dry_run {
-            parse_first_config(request.document).await?;
+            let (text, bundle) = parse_first_config(request.document).await?;
+            if self.installer.is_none() && mirror_setup::needs_conversion(&bundle.config) {
+                let submission = ConfigSubmission::new(text, bundle, peer.audit_name());
+                mirror::check_conversion(&self.ledger, &submission).await?;
+            }
             return Ok(v1::EnrolResponse { generation: 0 });
         }
         let record = AuditRecord::new(peer, "Enrol");
         match self.accept(peer, request).await {
-            Ok(generation) => {
+            Ok(AcceptedConfig::AwaitingMirror) => Ok(v1::EnrolResponse {
+                generation: AcceptedConfig::AwaitingMirror.generation(),
+            }),
+            Ok(AcceptedConfig::Stored(generation)) => {
                 // The config is already in the ledger, so a failure to log it does not fail the
                 // call.
                 self.audit
@@ -277,7 +304,11 @@ impl EnrolmentHandler {
         }
     }
 
-    async fn accept(&self, peer: &Peer, request: v1::EnrolRequest) -> Result<u64, Status> {
+    async fn accept(
+        &self,
+        peer: &Peer,
+        request: v1::EnrolRequest,
+    ) -> Result<AcceptedConfig, Status> {
         let (text, bundle) = parse_first_config(request.document).await?;
         if self.installer.is_some() {
             return Err(Status::failed_precondition(
@@ -285,7 +316,7 @@ impl EnrolmentHandler {
             ));
         }
         let mut enrolled = self.enrolled.lock().await;
-        if let Some(generation) = *enrolled {
+        if let Some(generation) = enrolled.map(AcceptedConfig::generation) {
             return Err(Status::failed_precondition(format!(
                 "cannot enrol: this machine already has a config (generation {generation})"
             )));
@@ -294,15 +325,23 @@ impl EnrolmentHandler {
             sent_ms: convert::timestamp_if_positive(request.sent_ms),
             ..ConfigSubmission::new(text, bundle, peer.audit_name())
         };
-        let ledger = Arc::clone(&self.ledger);
-        let generation = document::run_blocking(move || ledger.store_config(submission))
-            .await?
-            .map_err(|e| convert::ledger_error_status(&e))?;
-        *enrolled = Some(generation);
+        let accepted = if mirror_setup::needs_conversion(&submission.bundle.config) {
+            // The conversion carries the audit log over, so the call is logged first.
+            self.audit
+                .log_best_effort(AuditRecord::new(peer, "Enrol"))
+                .await;
+            convert_to_mirror_and_reboot(&self.ledger, &submission).await?;
+            AcceptedConfig::AwaitingMirror
+        } else {
+            let ledger = Arc::clone(&self.ledger);
+            let stored = document::run_blocking(move || ledger.store_config(submission)).await?;
+            AcceptedConfig::Stored(stored.map_err(|e| convert::ledger_error_status(&e))?)
+        };
+        *enrolled = Some(accepted);
         if let Some(attempts) = &*self.attempts {
             attempts.invalidate_code();
         }
-        Ok(generation)
+        Ok(accepted)
     }
 }
 

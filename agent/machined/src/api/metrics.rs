@@ -10,6 +10,7 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use machine_node::etcd;
 use machine_node::host::pressure;
+use machine_node::storage::mirror::observe_mirror;
 
 use crate::metrics::{self, OPENMETRICS_CONTENT_TYPE};
 use crate::status::StatusBoard;
@@ -31,7 +32,11 @@ pub(super) fn routes(board: Arc<StatusBoard>) -> Router {
     let machine = async move || {
         (
             [(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)],
-            metrics::render(&board, &pressure::read_pressure()),
+            metrics::render(
+                &board,
+                &pressure::read_pressure(),
+                observe_mirror().as_ref(),
+            ),
         )
     };
     let etcd = async || match etcd::fetch_metrics().await {

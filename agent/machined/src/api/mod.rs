@@ -22,6 +22,7 @@ mod logs;
 mod machine;
 mod metrics;
 pub mod peer;
+mod raid;
 mod rollout;
 mod server;
 pub mod tls;
@@ -44,7 +45,8 @@ use crate::wake::WakeSignal;
 pub use audit::AuditLog;
 pub use control::NodeControl;
 pub use enrolment::{
-    EnrolmentAuthMethod, MaintenanceOutcome, serve_enrolment, validate_discovered_config,
+    EnrolmentAuthMethod, MaintenanceOutcome, convert_to_mirror_and_reboot, serve_enrolment,
+    validate_discovered_config,
 };
 use peer::Peer;
 pub use server::listen_on_all_addresses;

@@ -3,6 +3,7 @@
 mod limits;
 mod minors;
 mod power;
+mod raid;
 mod upgrade;
 
 use std::time::{Duration, SystemTime};

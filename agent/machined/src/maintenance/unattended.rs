@@ -4,7 +4,6 @@
 //! the image was built for that. Otherwise the machine installs itself once a config source has its
 //! config.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use machine_config::installer_data::InstallerData;
 use machine_node::boot;
 use machine_node::host::image;
 use machine_node::provision::install::{
-    InstallProgress, Installer, installer_image, select_install_disk,
+    ExistingInstallation, InstallProgress, Installer, installer_image, select_install_disks,
 };
 use machine_node::provision::sources;
 use machine_node::storage::disks;
@@ -79,13 +78,12 @@ async fn attempt(
     }
     let disks = disks::list_disks().await?;
     if settings.renew
-        && let Some(disk) = reinstall::find_disk_with_installation(&disks)?
+        && let Some(found) =
+            ExistingInstallation::open(&reinstall::find_installed_disks(&disks)?).await?
     {
-        let history = Installer::slot_history(disk).await;
-        let due =
-            reinstall::should_reinstall(disk, history, image::os_version(), settings.downgrade);
-        if due? {
-            installer.reinstall(Path::new(&disk.path)).await?;
+        let (history, version) = (found.slot_history().await, image::os_version());
+        if reinstall::should_reinstall(&found.disk, history, version, settings.downgrade)? {
+            installer.reinstall(&found).await?;
             return Ok(NextAction::Stop);
         }
     }
@@ -93,7 +91,8 @@ async fn attempt(
         .iter()
         .find(|disk| disk.contents == DiskContents::Installation)
     {
-        return boot_installed_disk(installer, disk).await;
+        return boot_installed_disks(installer, &reinstall::disks_of_installation(&disks, disk))
+            .await;
     }
     if let Some(disk) = disks
         .iter()
@@ -116,9 +115,10 @@ async fn attempt(
         return Ok(NextAction::PollAgain);
     };
     let accepted = api::validate_discovered_config(found).await?;
-    let disk = select_install_disk(&disks, accepted.bundle.config.install_disk_selector())
+    let config = &accepted.bundle.config;
+    let targets = select_install_disks(&disks, config.install_disk_selector(), config)
         .map_err(|refusal| anyhow::anyhow!("{}\n{}", refusal.reason, refusal.hint))?;
-    installer.start_install(disk, accepted);
+    installer.start_install(targets, accepted);
     let result = progress
         .wait_for(|now| matches!(now, InstallProgress::Failed(_) | InstallProgress::Done(_)))
         .await
@@ -136,10 +136,13 @@ fn is_install_started(progress: &InstallProgress) -> bool {
     )
 }
 
-/// Reboots into the installed disk after the grace period. This is needed if the installer image
+/// Reboots into the first of the installed machine's disks after the grace period. This is needed if the installer image
 /// was left in the machine, or network boot comes first.
-async fn boot_installed_disk(installer: &Installer, disk: &Disk) -> anyhow::Result<NextAction> {
-    let seconds = REBOOT_GRACE_PERIOD.as_secs();
+async fn boot_installed_disks(
+    installer: &Installer,
+    disks: &[&Disk],
+) -> anyhow::Result<NextAction> {
+    let (disk, seconds) = (disks[0], REBOOT_GRACE_PERIOD.as_secs());
     boot::write_to_consoles(&format!(
         "machined: this machine is already installed on {disk}\nmachined: rebooting from that disk in {seconds} s, unless machinectl install is run first"
     ));
@@ -151,7 +154,7 @@ async fn boot_installed_disk(installer: &Installer, disk: &Disk) -> anyhow::Resu
     {
         return Ok(NextAction::PollAgain);
     }
-    if installer.reboot_into_disk(disk).await? {
+    if installer.reboot_into_disk(disks).await? {
         return Ok(NextAction::Stop);
     }
     boot::write_to_consoles(

@@ -1,5 +1,5 @@
 //! Polls state for which there are no change notifications, and wakes the reconciler when it
-//! changes: free disk space, addresses, DNS servers, pod routes and etcd's health.
+//! changes: free disk space, the mirror's disks, addresses, DNS servers, pod routes and etcd's health.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use machine_node::etcd;
 use machine_node::network::interfaces;
 use machine_node::network::routes;
-use machine_node::storage::disk_space;
+use machine_node::storage::{disk_space, mirror};
 use machine_plan::observed::{PodRoute, Probe};
 use machine_plan::render::ETCD_ENV_FILE;
 
@@ -26,6 +26,7 @@ const ETCD_START_FILES: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD
 #[derive(Default, PartialEq)]
 struct PolledState {
     full_file_systems: BTreeSet<String>,
+    is_mirror_degraded: bool,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
     /// The routes to other nodes' pods. The kernel drops them when an interface loses its last
@@ -59,6 +60,7 @@ async fn read(before: &PolledState) -> PolledState {
             low_space.map(|_| mount_point)
         });
     let full = full.collect();
+    let is_mirror_degraded = mirror::degraded_condition().is_some();
     let addresses = interfaces::host_addresses().into_iter().collect();
     let nameservers = interfaces::upstream_dns_servers();
     let routes = routes::observe_pod_routes()
@@ -70,6 +72,7 @@ async fn read(before: &PolledState) -> PolledState {
     if !ETCD_START_FILES.iter().any(|path| Path::new(path).exists()) {
         return PolledState {
             full_file_systems: full,
+            is_mirror_degraded,
             addresses,
             nameservers,
             routes,
@@ -86,6 +89,7 @@ async fn read(before: &PolledState) -> PolledState {
     }
     PolledState {
         full_file_systems: full,
+        is_mirror_degraded,
         addresses,
         nameservers,
         routes,

@@ -283,7 +283,7 @@ const DUPLICATE_BOOT_ENTRY: Test = test(
 
 /// The operations and boot changes, each with what must hold after a crash at any step, and its
 /// tests.
-const OPERATIONS: [(&str, &str, &[Test]); 13] = [
+const OPERATIONS: [(&str, &str, &[Test]); 17] = [
     (
         "reboot, shutdown",
         "killed: the operation resumes; power cut: the operation ends, and the machine does not reboot twice",
@@ -353,6 +353,38 @@ const OPERATIONS: [(&str, &str, &[Test]); 13] = [
         "mark the new version as failed",
         "as above; the version is marked as failed, or is tried once more",
         &[BOOTS_AFTER_POWER_CUT, DUPLICATE_BOOT_ENTRY],
+    ),
+    (
+        "upgrade or roll back on a mirror",
+        "either disk boots a complete version; after the next boot both disks have the same entries, a version that was marked as good stays, and a failed version has no boot attempts left on either disk",
+        &[test(
+            "agent/node/src/upgrade/boot_loader/mirror/tests.rs",
+            "upgrade_on_two_disks_ends_with_the_same_version_on_both_after_any_power_cut",
+        )],
+    ),
+    (
+        "wipe a mirror after a reset",
+        "the mark on either current disk makes the next boot repeat the whole wipe",
+        &[test(
+            "agent/node/src/provision/reset/wipe/tests.rs",
+            "mark_on_either_disk_wipes_a_mirror_and_its_outdated_disk_despite_a_power_cut",
+        )],
+    ),
+    (
+        "copy the OS to a mirror's second disk",
+        "the second disk does not boot until the copy is complete, and the copy starts over",
+        &[test(
+            "agent/node/src/storage/mirror/copy/tests.rs",
+            "disks_with_the_same_image_get_distinct_boot_ids_and_the_same_os",
+        )],
+    ),
+    (
+        "rebuild a mirror",
+        "a partly rebuilt disk is never used as the source of the data, and its rebuild starts over",
+        &[test(
+            "agent/plan/src/mirror/tests/rebuild.rs",
+            "interrupted_rebuild_is_resumed_and_its_disk_is_never_trusted",
+        )],
     ),
     (
         "cache a rollout's release for other machines",

@@ -1,8 +1,9 @@
-//! Reads and deletes UEFI variables.
+//! Reads, writes and deletes UEFI variables.
 
 use std::fs::File;
 use std::path::Path;
 
+use anyhow::Context;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::durable;
@@ -14,6 +15,37 @@ pub const EFIVARS_DIR: &str = "/sys/firmware/efi/efivars";
 pub fn read_variable(name: &str) -> Option<Vec<u8>> {
     let bytes = std::fs::read(Path::new(EFIVARS_DIR).join(name)).ok()?;
     Some(bytes.get(4..)?.to_vec())
+}
+
+/// EFI variable attributes: non-volatile, with boot service and runtime access.
+const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
+
+/// Whether the machine was booted by UEFI firmware that offers its variables.
+pub fn has_variables() -> bool {
+    Path::new(EFIVARS_DIR).exists()
+}
+
+/// Creates or replaces a non-volatile UEFI variable.
+pub fn write_variable(name: &str, value: &[u8]) -> anyhow::Result<()> {
+    let path = Path::new(EFIVARS_DIR).join(name);
+    let write = || {
+        if let Ok(file) = File::open(&path) {
+            clear_immutable_flag(&file)?;
+        }
+        // efivarfs needs the value in a single write and does not support renaming.
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "an EFI variable is written atomically"
+        )]
+        std::fs::write(&path, [&ATTRIBUTES[..], value].concat())
+    };
+    write().with_context(|| format!("cannot write UEFI variable {name}"))
+}
+
+/// efivarfs marks variables immutable to prevent accidental changes.
+fn clear_immutable_flag(file: &File) -> std::io::Result<()> {
+    let flags = ioctl_getflags(file)?;
+    Ok(ioctl_setflags(file, flags - IFlags::IMMUTABLE)?)
 }
 
 /// The variables that make the boot loader start an entry other than the newest good one, or wait
@@ -43,13 +75,7 @@ pub fn delete_variable(name: &str) {
     let Ok(file) = File::open(&path) else {
         return;
     };
-    // efivarfs marks variables immutable to prevent accidental deletion.
-    let unlocked =
-        ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags - IFlags::IMMUTABLE));
-    match unlocked
-        .map_err(Into::into)
-        .and_then(|()| durable::remove_without_sync(&path))
-    {
+    match clear_immutable_flag(&file).and_then(|()| durable::remove_without_sync(&path)) {
         Ok(()) => tracing::info!("deleted UEFI variable {name}"),
         Err(error) => tracing::warn!("cannot delete UEFI variable {name}: {error}"),
     }

@@ -45,6 +45,17 @@ pub async fn run(
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Reboots without stopping units. For use early in the boot, before anything is mounted. Returns
+/// only if the reboot fails, so that the boot does not continue in the meantime.
+pub async fn force_reboot() -> anyhow::Error {
+    const TIMEOUT: Duration = Duration::from_secs(600);
+    if let Err(error) = run("systemctl", &["--force", "reboot"], "", TIMEOUT).await {
+        return error.context("cannot reboot; power-cycle this machine");
+    }
+    tokio::time::sleep(TIMEOUT).await;
+    anyhow::anyhow!("the machine did not reboot; power-cycle it")
+}
+
 /// Runs a command and returns its stdout, regardless of its exit status.
 pub async fn run_ignoring_status(
     program: &str,

@@ -14,21 +14,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_config::DiskSelector;
+use machine_config::{DiskSelector, MachineConfig};
 use machine_plan::disks::{self as plan, Disk, DiskRefusal};
+use machine_plan::mirror::selection::choose_mirrored_disks;
 use tokio::sync::watch;
 
 use crate::EventSink;
 use crate::boot;
+use crate::host::boot_order;
 use crate::host::systemd::Systemd;
 use crate::ledger::ConfigSubmission;
-use crate::storage::disks;
+use crate::storage::disks::content::UNFINISHED_INSTALL_MARKER;
+use crate::storage::layout::{MirrorSpec, NewLayout, create_volumes, partition_second_disk};
+use crate::storage::mirror::copy;
+use crate::storage::{disks, raid};
 use crate::upgrade::kernel_arguments;
 
+pub use reinstall::ExistingInstallation;
+use state::CarriedFiles;
 use write::InstallSource;
-
-/// The `systemd-repart` definitions that create the etcd and state partitions on every system disk.
-const REPART_DEFINITIONS: &str = "/usr/lib/repart.d";
 
 /// Delay before the reboot, so that clients that watch the install receive its result.
 const REBOOT_DELAY: Duration = Duration::from_secs(2);
@@ -58,6 +62,14 @@ pub enum InstallProgress {
     Done(String),
 }
 
+/// The disks that an install overwrites.
+#[derive(Debug, Clone)]
+pub struct InstallDisks {
+    pub first: Disk,
+    /// The second disk of a mirror. A mirror without it starts degraded.
+    pub second: Option<Disk>,
+}
+
 /// Installs the OS to a disk. Only one install runs at a time.
 pub struct Installer {
     source: InstallSource,
@@ -80,10 +92,10 @@ impl Installer {
         self.progress.subscribe()
     }
 
-    /// Reboots into a disk that already has an installation. Returns `false` without rebooting if
+    /// Reboots into the first of an installed machine's disks. Returns `false` without rebooting if
     /// repeated attempts to boot that disk have failed or there are no EFI variables.
-    pub async fn reboot_into_disk(&self, disk: &Disk) -> anyhow::Result<bool> {
-        let selected = boot_entry::set_next_boot_disk(disk).await?;
+    pub async fn reboot_into_disk(&self, disks: &[&Disk]) -> anyhow::Result<bool> {
+        let selected = boot_entry::redirect_boot(disks).await?;
         if selected {
             restart(&self.emit_event).await;
         }
@@ -92,16 +104,19 @@ impl Installer {
 
     /// Starts an install in the background, unless one is already running. [`Installer::progress`]
     /// reports the result.
-    pub fn start_install(self: &Arc<Self>, disk: &Disk, accepted: ConfigSubmission) {
-        let device = disk.path.clone();
+    pub fn start_install(self: &Arc<Self>, disks: InstallDisks, accepted: ConfigSubmission) {
+        let device = disks.first.path.clone();
         if !self.try_claim(&device) {
             return;
         }
         let name = accepted.bundle.config.hostname().to_string();
-        self.report(&name, &format!("is being installed on {disk}"));
+        self.report(&name, &format!("is being installed on {}", disks.first));
+        if let Some(selector) = accepted.bundle.config.mirror_disk_selector() {
+            self.report(&name, &describe_mirror(disks.second.as_ref(), selector));
+        }
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            match this.install(PathBuf::from(&device), accepted).await {
+            match this.install(&disks, accepted).await {
                 Ok(speed) => {
                     this.report(
                         &name,
@@ -145,15 +160,25 @@ impl Installer {
 
     async fn install(
         &self,
-        disk: PathBuf,
+        disks: &InstallDisks,
         accepted: ConfigSubmission,
     ) -> anyhow::Result<Option<String>> {
-        let device = disk.display().to_string();
+        let (disk, device) = (PathBuf::from(&disks.first.path), disks.first.path.clone());
+        let second = disks.second.as_ref().map(|second| Path::new(&second.path));
         let at = |step: &'static str, percent: u32| {
             self.progress
                 .send_replace(running_progress(&device, step, percent));
         };
+        // An earlier attempt may have left its arrays running.
+        raid::stop_arrays().await?;
         let layout = write::write_partition_table(&self.source, &disk).await?;
+        let mirror = accepted.bundle.config.mirror_disk_selector();
+        let mirror = mirror.map(|_| MirrorSpec::new(&disks.first, disks.second.as_ref()));
+        let mirror = mirror.transpose()?;
+        if let Some((spec, second)) = mirror.as_ref().zip(second) {
+            let marker = UNFINISHED_INSTALL_MARKER.as_bytes();
+            partition_second_disk(second, &spec.partitions_for(&disk).await?, marker).await?;
+        }
         let (source, target) = (self.source.clone(), disk.clone());
         let (progress, copied) = (self.progress.clone(), device.clone());
         run_blocking(move || {
@@ -164,27 +189,32 @@ impl Installer {
         })
         .await?;
         at("file systems", 85);
-        write::create_etcd_and_state_partitions(&disk, Path::new(REPART_DEFINITIONS)).await?;
+        let new_layout = match &mirror {
+            Some(spec) => NewLayout::Raid1 { spec, second },
+            None => NewLayout::Single,
+        };
+        let volumes = create_volumes(&disk, new_layout).await?;
         at("config", 95);
         let arguments = accepted.bundle.config.hardware().kernel_arguments.clone();
-        let partition = disks::wait_for_partition(&disk, "state").await?;
-        write::drop_page_cache(&partition)?;
-        let speed = run_blocking(move || state::store_first_config(&partition, accepted)).await?;
+        let store =
+            move || state::store_first_config(&volumes.state, accepted, &CarriedFiles::read());
+        let speed = run_blocking(store).await?;
+        raid::stop_arrays().await?;
         let (source, target) = (self.source.clone(), disk.clone());
         run_blocking(move || write::write_boot_block(&source, &target, layout)).await?;
         at("boot entry", 99);
-        self.configure_boot(&disk, &arguments).await;
+        self.configure_boot(&disk, second, &arguments).await;
         Ok(speed)
     }
 
-    /// Writes the kernel arguments for the boot loader, and puts the disk first in the firmware's
-    /// boot order.
-    async fn configure_boot(&self, disk: &Path, arguments: &[String]) {
+    /// Writes the kernel arguments for the boot loader, copies the OS to a mirror's second disk, and
+    /// puts the disks first in the firmware's boot order. The machine boots even if this fails.
+    async fn configure_boot(&self, disk: &Path, second: Option<&Path>, arguments: &[String]) {
         // These arguments need no trial boot. If writing them fails now, the agent writes them
         // again after the first boot.
         let selected = async {
             let loader = disks::wait_for_partition(disk, "esp").await?;
-            write::drop_page_cache(&loader)?;
+            disks::drop_page_cache(&loader)?;
             kernel_arguments::install_kernel_arguments(&loader, arguments).await
         };
         if let Err(error) = selected.await {
@@ -195,13 +225,43 @@ impl Installer {
                 ),
             );
         }
-        if let Err(error) = boot_entry::set_default_boot_disk(disk).await {
-            let why = format!(
-                "cannot put {} first in the firmware's boot order: {error:#}",
-                disk.display()
-            );
-            self.report("the machine", &why);
+        if let Err(error) = make_disks_bootable(disk, second).await {
+            self.report("the machine", &format!("{error:#}"));
         }
+    }
+}
+
+/// Copies the OS from a bootable disk to the mirror's second disk, if there is one, and puts the
+/// disks first in the firmware's boot order.
+pub(super) async fn make_disks_bootable(first: &Path, second: Option<&Path>) -> anyhow::Result<()> {
+    let copied = async {
+        let Some(second) = second else { return Ok(()) };
+        let copied = async { copy::copy_os(first, second).await?.make_bootable() };
+        copied.await.with_context(|| {
+            format!(
+                "cannot copy the OS to {}, which will be rebuilt after the next boot",
+                second.display()
+            )
+        })
+    };
+    let copied = copied.await;
+    let disks: Vec<&Path> = [first].into_iter().chain(second).collect();
+    let ordered = boot_order::set_boot_disks(&disks).await.with_context(|| {
+        format!(
+            "cannot put {} first in the firmware's boot order",
+            first.display()
+        )
+    });
+    copied.and(ordered)
+}
+
+/// Completes the sentence "NAME ..." with the second disk of a new mirror.
+pub(super) fn describe_mirror(second: Option<&Disk>, selector: &DiskSelector) -> String {
+    match second {
+        Some(second) => format!("will be mirrored on {second}"),
+        None => format!(
+            "will have a degraded mirror, because no other disk matches machine.install.mirror ({selector})"
+        ),
     }
 }
 
@@ -229,12 +289,20 @@ async fn restart(emit_event: &EventSink) {
     }
 }
 
-/// Returns the disk that a config's disk selector matches.
-pub fn select_install_disk<'a>(
-    disks: &'a [Disk],
+/// Returns the disks to install on. `selector` selects the first disk, and the config the second.
+pub fn select_install_disks(
+    disks: &[Disk],
     selector: &DiskSelector,
-) -> Result<&'a Disk, DiskRefusal> {
-    plan::choose_install_disk(disks, &disks::resolve_selector_path(selector))
+    config: &MachineConfig,
+) -> Result<InstallDisks, DiskRefusal> {
+    let selector = disks::resolve_selector_path(selector);
+    let (first, second) = match config.mirror_disk_selector() {
+        Some(mirror) => {
+            choose_mirrored_disks(disks, &selector, &disks::resolve_selector_path(mirror))?
+        }
+        None => (plan::choose_install_disk(disks, &selector)?.clone(), None),
+    };
+    Ok(InstallDisks { first, second })
 }
 
 #[cfg(test)]

@@ -2,37 +2,32 @@
 //!
 //! Just before the reboot, the list of disks to wipe is written to the EFI system partition and the
 //! state partition is renamed. The initrd sees that name and has the partition wiped before
-//! anything is mounted. The original name is restored last.
+//! anything is mounted. The original name is restored last. On a mirror both disks are marked, and
+//! the mark on either current disk causes the wipe.
 
 pub mod node;
 pub mod not_wiped;
-mod wipe;
+pub(super) mod wipe;
 
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use machine_config::MachineConfig;
+use machine_plan::layout::{PENDING_WIPE_NAME, SystemVolume};
 use machine_plan::render::ETCD_DATA_DIR;
 use machine_plan::reset::{ExtraWipeTargets, StorageInventory};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::host::systemd::Systemd;
+use crate::provision::mirror_setup;
 use crate::storage::disks;
-use crate::storage::disks::table::{self, PartitionEntry};
-use crate::upgrade::boot_loader::esp::{self, MountedEsp};
+use crate::storage::layout::{SystemVolumes, find_partition, rename_state_partition};
+use crate::storage::system_disks::{self, STATE_DEVICE, SystemDisk, SystemDisksLock};
+use crate::upgrade::boot_loader::esp::MountedEsp;
 use crate::{durable, files};
-
-/// The state partition of the running system's disk, under either of its partition names
-/// (image/initrd/init).
-const STATE_DEVICE: &str = "/dev/machined/state";
 
 /// udev's link to any device with the label of a NoCloud seed.
 const SEED_DEVICE: &str = "/dev/machined/seed";
-
-/// The normal GPT name of the state partition.
-const STATE_NAME: &str = "state";
-/// The GPT name of the state partition while a wipe is pending.
-const PENDING_WIPE_NAME: &str = "state-reset";
 
 /// The file in which the agent passes the wipe request to [`run_reset_step`].
 const REQUEST_PATH: &str = "/run/machined/reset-order";
@@ -61,14 +56,18 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
         .iter()
         .find(|volume| volume.mount_path == ETCD_DATA_DIR);
     let (disks, pod_volumes) = listed.unwrap_or_default();
+    let mirror_member = system_disks::primary()
+        .ok()
+        .and_then(|disk| disk.state_member);
     StorageInventory {
         disks,
         pod_volumes,
         has_seed: Path::new(SEED_DEVICE).exists(),
-        state_partition: std::fs::canonicalize(STATE_DEVICE)
-            .unwrap_or_default()
-            .display()
-            .to_string(),
+        state_partition: mirror_member.unwrap_or_else(|| {
+            let partition = std::fs::canonicalize(STATE_DEVICE).unwrap_or_default();
+            partition.display().to_string()
+        }),
+        layout: system_disks::current_layout(),
         etcd_disk: etcd.map(|volume| disks::resolve_selector_path(&volume.disk)),
         wipe_blocker: blocker,
     }
@@ -97,28 +96,50 @@ pub enum ResetStep {
 
 /// Runs one step in the helper process.
 pub async fn run_reset_step(step: ResetStep) -> anyhow::Result<()> {
-    let disk = esp::parent_disk(Path::new(STATE_DEVICE))?;
     match step {
-        ResetStep::Check => check(&disk).await,
+        ResetStep::Check => on_each_disk(check).await,
         ResetStep::Start => {
-            let request = std::fs::read(REQUEST_PATH)
-                .with_context(|| format!("cannot read {REQUEST_PATH}"))?;
-            let esp = MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE)).await?;
-            durable::write_atomically(&esp.mount_point().join(RECORD_FILE), &request, 0o600)
-                .context("cannot write the wipe request to the boot partition")?;
-            drop(esp);
-            rename_state_partition(&disk, PENDING_WIPE_NAME).await
+            on_each_disk(write_record).await?;
+            on_each_disk(async |one| rename_state_partition(&one.disk, PENDING_WIPE_NAME).await)
+                .await
         }
-        ResetStep::Cancel => rename_state_partition(&disk, STATE_NAME).await,
-        ResetStep::Wipe => wipe::run_pending_wipe(&disk).await,
+        ResetStep::Cancel => {
+            let name = SystemVolume::State.name();
+            on_each_disk(async |one| rename_state_partition(&one.disk, name).await).await
+        }
+        // A mirrored machine runs the wipe when it starts its arrays, instead of this step.
+        ResetStep::Wipe => {
+            let disk = system_disks::booted_disk()?;
+            mirror_setup::convert_if_requested(&disk).await?;
+            let volumes = SystemVolumes::on_single_disk(&disk).await?;
+            wipe::run_pending_wipe(&volumes, &wipe::OutdatedDisks::default()).await
+        }
     }
+}
+
+async fn on_each_disk(work: impl AsyncFn(&SystemDisk) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let _lock = SystemDisksLock::acquire().await?;
+    for disk in system_disks::list()? {
+        work(&disk).await?;
+    }
+    Ok(())
+}
+
+async fn write_record(disk: &SystemDisk) -> anyhow::Result<()> {
+    let request =
+        std::fs::read(REQUEST_PATH).with_context(|| format!("cannot read {REQUEST_PATH}"))?;
+    let esp = MountedEsp::mount(&disk.esp).await?;
+    // The request of an interrupted mirror setup would otherwise be carried out instead of the reset.
+    mirror_setup::erase_request(esp.mount_point())?;
+    durable::write_atomically(&esp.mount_point().join(RECORD_FILE), &request, 0o600)
+        .context("cannot write the wipe request to the boot partition")
 }
 
 /// Checks the preconditions of `Start` in advance. `Start` runs after the machine has left etcd,
 /// which is too late to refuse the reset.
-async fn check(disk: &Path) -> anyhow::Result<()> {
-    find_state_partition(disk).await?;
-    let esp = MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE)).await?;
+async fn check(disk: &SystemDisk) -> anyhow::Result<()> {
+    find_partition(&disk.disk, SystemVolume::State).await?;
+    let esp = MountedEsp::mount(&disk.esp).await?;
     let stats =
         statvfs(esp.mount_point()).context("cannot read the free space of the boot partition")?;
     ensure!(
@@ -130,23 +151,4 @@ async fn check(disk: &Path) -> anyhow::Result<()> {
         "cannot store the wipe request for a reset: the boot partition is full"
     );
     Ok(())
-}
-
-async fn find_state_partition(disk: &Path) -> anyhow::Result<PartitionEntry> {
-    let mut entries = table::read_partitions(disk).await?.into_iter();
-    let found =
-        entries.find(|entry| [STATE_NAME, PENDING_WIPE_NAME].contains(&entry.name.as_str()));
-    found.with_context(|| {
-        format!(
-            "the system disk {} has no state partition to reset",
-            disk.display()
-        )
-    })
-}
-
-async fn rename_state_partition(disk: &Path, name: &str) -> anyhow::Result<()> {
-    match find_state_partition(disk).await? {
-        entry if entry.name == name => Ok(()),
-        entry => entry.set_name_and_uuid(disk, name, None).await,
-    }
 }

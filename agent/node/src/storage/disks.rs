@@ -1,5 +1,6 @@
 //! Lists the machine's disks with `lsblk` and classifies their contents.
 
+pub(crate) mod boot_block;
 pub(crate) mod content;
 mod partition;
 mod pod_volumes;
@@ -16,13 +17,15 @@ use serde::Deserialize;
 
 use crate::host::programs;
 
-pub use partition::wait_for_partition;
+pub(crate) use partition::{
+    drop_page_cache, kernel_extent, parent_disk, parent_disk_in_sysfs, register_partitions,
+    wait_for_partition,
+};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 // `lsblk` nests partitions under their disks only if the NAME column is requested.
-const COLUMNS: &str =
-    "NAME,KNAME,PATH,TYPE,SIZE,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,MOUNTPOINTS";
+const COLUMNS: &str = "NAME,KNAME,PATH,TYPE,SIZE,LOG-SEC,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,PARTUUID,MOUNTPOINTS";
 
 /// The label of the installer image's ISO file system (image/media.sh).
 const INSTALLER_LABEL: &str = "MACHINED";
@@ -50,6 +53,8 @@ struct BlockDevice {
     path: String,
     r#type: String,
     size: Option<u64>,
+    #[serde(rename = "log-sec")]
+    sector_bytes: Option<u64>,
     model: Option<String>,
     serial: Option<String>,
     wwn: Option<String>,
@@ -58,6 +63,7 @@ struct BlockDevice {
     fstype: Option<String>,
     label: Option<String>,
     partlabel: Option<String>,
+    partuuid: Option<String>,
     #[serde(default)]
     mountpoints: Vec<Option<String>>,
     #[serde(default)]
@@ -66,14 +72,25 @@ struct BlockDevice {
 
 /// Lists all disks, and probes the devices that appear empty for data.
 pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
-    // A partition has no name until udev has processed it. If udev is not running, `lsblk` probes
-    // the devices itself.
-    if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
-        tracing::debug!("cannot wait for udev to settle before listing the disks: {error:#}");
-    }
+    wait_for_udev().await;
     let mut devices = list_block_devices().await?;
     join_all(devices.iter_mut().map(probe_empty_devices)).await;
     Ok(merge_multipath(devices.into_iter().map(to_disk).collect()))
+}
+
+/// Lists all disks from udev's data alone, so a disk that appears empty may contain data.
+pub(crate) async fn list_disks_without_probing() -> anyhow::Result<Vec<Disk>> {
+    wait_for_udev().await;
+    let devices = list_block_devices().await?;
+    Ok(merge_multipath(devices.into_iter().map(to_disk).collect()))
+}
+
+/// A partition has no name until udev has processed it. If udev is not running, `lsblk` probes the
+/// devices itself.
+async fn wait_for_udev() {
+    if let Err(error) = programs::run("udevadm", &["settle"], "", COMMAND_TIMEOUT).await {
+        tracing::debug!("cannot wait for udev to settle before listing the disks: {error:#}");
+    }
 }
 
 /// Returns the disks, and the device paths of the disks that pods use as CSI volumes.
@@ -82,12 +99,32 @@ pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
 /// may contain data.
 pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
     let devices = list_block_devices().await?;
-    let mounts = std::fs::read("/proc/self/mountinfo")
-        .context("cannot read the mount table to find the disks that pods use as volumes")?;
-    let pod_volumes = pod_volumes::find_csi_disks(&devices, &String::from_utf8_lossy(&mounts));
+    let pod_volumes = find_pod_volumes(&devices)?;
     Ok((
         merge_multipath(devices.into_iter().map(to_disk).collect()),
         pod_volumes,
+    ))
+}
+
+/// Like [`list_disks`], but a disk that a pod uses as a raw block volume counts as in use too.
+pub(crate) async fn list_disks_beside_pods() -> anyhow::Result<Vec<Disk>> {
+    let mut disks = list_disks().await?;
+    let pod_volumes = find_pod_volumes(&list_block_devices().await?)?;
+    for disk in &mut disks {
+        let mut paths = disk.other_paths.iter().chain([&disk.path]);
+        if paths.any(|path| pod_volumes.contains(path)) {
+            disk.unusable = Some(DISK_IN_USE_REASON);
+        }
+    }
+    Ok(disks)
+}
+
+fn find_pod_volumes(devices: &[BlockDevice]) -> anyhow::Result<Vec<String>> {
+    let mounts = std::fs::read("/proc/self/mountinfo")
+        .context("cannot read the mount table to find the disks that pods use as volumes")?;
+    Ok(pod_volumes::find_csi_disks(
+        devices,
+        &String::from_utf8_lossy(&mounts),
     ))
 }
 
@@ -175,6 +212,7 @@ fn to_disk(device: BlockDevice) -> Disk {
         serial: text(&device.serial),
         wwn: text(&device.wwn),
         bytes: device.size.unwrap_or_default(),
+        sector_bytes: device.sector_bytes.unwrap_or(512),
         usb: device.tran.as_deref() == Some("usb"),
         unusable,
         contents: device.contents(),
@@ -188,7 +226,13 @@ fn to_partition(device: &BlockDevice) -> DiskPartition {
     DiskPartition {
         path: device.path.clone(),
         name: device.partlabel.clone().unwrap_or_default(),
+        uuid: device
+            .partuuid
+            .as_deref()
+            .unwrap_or_default()
+            .to_ascii_lowercase(),
         formatted: device.fstype.is_some(),
+        raid_member: device.fstype.as_deref() == Some("linux_raid_member"),
     }
 }
 

@@ -5,6 +5,8 @@
 //! pointing to the same data; a new entry then replaces both.
 
 pub mod esp;
+pub mod mirror;
+pub mod partitions;
 pub mod signers;
 
 use std::path::{Path, PathBuf};

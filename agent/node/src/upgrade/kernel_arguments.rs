@@ -14,6 +14,7 @@ use crate::host::firmware;
 use crate::network::reachability;
 use crate::upgrade::boot_loader;
 use crate::upgrade::boot_loader::esp::{self, KernelImage, MountedEsp};
+use crate::upgrade::boot_loader::partitions::BootPartitions;
 
 /// Returns the config's kernel arguments as one line.
 fn configured_arguments() -> String {
@@ -25,7 +26,7 @@ fn configured_arguments() -> String {
 /// boot and whenever the arguments change.
 pub async fn apply_kernel_arguments() -> anyhow::Result<()> {
     let wanted = configured_arguments();
-    let Some(esp) = MountedEsp::mount_booted().await? else {
+    let Some(esp) = BootPartitions::mount_if_booted_from_disk().await? else {
         ensure!(
             wanted.is_empty(),
             "cannot set kernel arguments because this machine does not boot from its own disk: set them where the kernel is loaded"
@@ -40,12 +41,9 @@ pub async fn apply_kernel_arguments() -> anyhow::Result<()> {
     let running = cmdline::read();
     let usr = esp::usr_hash(&running).unwrap_or_default();
     let image = esp::find_kernel_image(esp.mount_point(), usr)?;
-    ensure_boot_entry(
-        esp.mount_point(),
-        &image,
-        &wanted,
-        reachability::probe_gateways().await,
-    )
+    let gateways = reachability::probe_gateways().await;
+    let result = ensure_boot_entry(esp.mount_point(), &image, &wanted, gateways);
+    result.and(esp.copy_to_mirror().await)
 }
 
 /// Creates a boot entry with the kernel arguments on the ESP of a newly installed disk.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use machine_plan::boot_entries::{self, BootEntry, BootTarget};
+use machine_plan::layout::DiskLayout;
 use machine_plan::minor_versions::BundledMinorVersions;
 use machine_plan::reinstall::RecordedOsVersions;
 use machine_plan::release::{LastTrial, OsSlots, OsVersion, ReleaseManifest, RollbackError};
@@ -22,7 +23,9 @@ use crate::host::cmdline;
 use crate::host::firmware;
 use crate::host::image::{os_release, os_release_value, os_version};
 use crate::paths;
-use crate::upgrade::boot_loader::esp::{self, MountedEsp};
+use crate::storage::system_disks;
+use crate::upgrade::boot_loader::esp;
+use crate::upgrade::boot_loader::partitions::BootPartitions;
 use crate::upgrade::trial::{self, TrialRecord};
 use crate::upgrade::{boot_loader, kernel_arguments};
 
@@ -76,6 +79,8 @@ pub struct InstalledVersions {
     pub min_version: OsVersion,
     /// Whether the machine booted through the boot loader on its own disk.
     pub boots_from_disk: bool,
+    /// How the disks store the etcd and state volumes. A release must support this layout.
+    pub disk_layout: DiskLayout,
     /// The record of the last trial boot and its outcome.
     pub trial: Option<TrialRecord>,
     /// Whether the current boot is a trial boot that has not passed its health checks yet.
@@ -116,6 +121,7 @@ impl InstalledVersions {
                 .map(|staged_manifest| staged_manifest.bundled_minors()),
             min_version: min_allowed_version(trial.as_ref(), &os_release),
             boots_from_disk: firmware::read_variable(esp::BOOT_PARTITION_EFI_VARIABLE).is_some(),
+            disk_layout: system_disks::current_layout(),
             trial,
             on_trial: trial::trial_in_progress(),
             free_bytes: free,
@@ -199,7 +205,16 @@ fn min_allowed_version(trial: Option<&TrialRecord>, os_release: &str) -> OsVersi
 
 /// Returns the version in the inactive slot, based on the partition names.
 pub fn inactive_version(running: OsVersion) -> Option<OsVersion> {
-    inactive_version_among(esp::system_disk_partition_names().into_iter(), running)
+    inactive_version_on_all(&esp::system_disk_partition_names(), running)
+}
+
+/// On a mirror, a version counts only if both disks have its complete slot. Otherwise a power cut
+/// during staging could lead to a version that only one disk can boot.
+fn inactive_version_on_all(disks: &[Vec<String>], running: OsVersion) -> Option<OsVersion> {
+    let version = inactive_version_among(disks.first()?.iter().cloned(), running)?;
+    let slot = ["", "verity-"].map(|kind| format!("{USR_PARTITION_PREFIX}{kind}{version}"));
+    let has_slot = |names: &Vec<String>| slot.iter().all(|name| names.contains(name));
+    (disks.len() == 1 || disks.iter().all(has_slot)).then_some(version)
 }
 
 fn inactive_version_among(
@@ -287,7 +302,7 @@ async fn select_requested_version() -> anyhow::Result<()> {
     // An agent that exited right after this step repeats it, so undo any earlier run first.
     cancel_boot_request().await?;
     let running = os_version();
-    let esp = MountedEsp::mount_booted()
+    let esp = BootPartitions::mount_if_booted_from_disk()
         .await?
         .context("cannot boot another OS version: this machine does not boot from its own disk")?;
     firmware::clear_boot_overrides();
@@ -348,7 +363,8 @@ async fn select_requested_version() -> anyhow::Result<()> {
         ),
         written => written?,
     }
-    boot_loader::add_entry(esp.mount_point(), &entry)
+    boot_loader::add_entry(esp.mount_point(), &entry)?;
+    esp.copy_to_mirror().await
 }
 
 /// Returns the kernel image path, command line and minimum version for the previous version. Its
@@ -372,28 +388,29 @@ fn previous_kernel_image(
 
 /// Cancels the last boot request, because the machine did not reboot after all.
 async fn cancel_boot_request() -> anyhow::Result<()> {
-    let Some(esp) = MountedEsp::mount_booted().await? else {
+    let Some(esp) = BootPartitions::mount_if_booted_from_disk().await? else {
         return Ok(());
     };
     remove_pending_entry(esp.mount_point(), os_version())?;
+    esp.copy_to_mirror().await?;
     let pending = TrialRecord::load().filter(|record| record.boot == crate::boot::boot_id());
     pending.map_or(Ok(()), |record| record.record_after_cancellation().save())
 }
 
 /// Removes every OS version except the running one, and the config's kernel arguments. A reset
 /// needs this because it wipes the state that records which version is safe to roll back to.
-pub(crate) async fn remove_other_versions(disk: &Path) -> anyhow::Result<()> {
+pub(crate) async fn remove_other_versions() -> anyhow::Result<()> {
     let command_line = cmdline::read();
     let usr = esp::usr_hash(&command_line).context(
         "the kernel command line has no usrhash=, so the running system cannot be identified",
     )?;
-    write::reset_boot_entries(
-        MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE))
-            .await?
-            .mount_point(),
-        usr,
-    )?;
-    slot::mark_inactive_slots_empty(disk, usr).await
+    let esp = BootPartitions::mount().await?;
+    write::reset_boot_entries(esp.mount_point(), usr)?;
+    esp.copy_to_mirror().await?;
+    for disk in esp.disks() {
+        slot::mark_inactive_slots_empty(disk, usr).await?;
+    }
+    Ok(())
 }
 
 /// Removes the pending boot entry of another version.
@@ -525,5 +542,24 @@ mod tests {
             inactive_version_among(names(&["usr-1.1.0", "_empty"]), version("1.1.0")),
             None
         );
+    }
+
+    #[test]
+    fn staged_version_counts_on_a_mirror_only_after_all_four_partitions_are_named() {
+        let (running, new) = ("1.1.0".parse().unwrap(), "1.2.0".parse().unwrap());
+        let slot = ["usr-1.2.0", "usr-verity-1.2.0"].map(str::to_owned);
+        for named in 0..=4_usize {
+            let mut disks = [
+                slot[..named.min(2)].to_vec(),
+                slot[..named.saturating_sub(2)].to_vec(),
+            ];
+            for _ in 0..2 {
+                assert_eq!(
+                    inactive_version_on_all(&disks, running),
+                    (named == 4).then_some(new)
+                );
+                disks.reverse();
+            }
+        }
     }
 }

@@ -27,7 +27,7 @@ use crate::paths;
 use crate::paths::note_path;
 use crate::time::now_ms;
 use crate::upgrade::boot_loader;
-use crate::upgrade::boot_loader::esp::MountedEsp;
+use crate::upgrade::boot_loader::partitions::BootPartitions;
 use crate::{boot, durable};
 
 /// The EFI variable with the path of the boot entry that the boot loader counted,
@@ -348,7 +348,7 @@ fn describe_entry(entry: &BootEntry) -> String {
 /// Returns the boot entry on trial, after restoring all its boot attempts. This boot got as far as
 /// the trial, which does its own counting.
 async fn restore_boot_attempts(name: &str) -> anyhow::Result<Option<BootEntry>> {
-    let Some(esp) = MountedEsp::mount_booted().await? else {
+    let Some(esp) = BootPartitions::mount_if_booted_from_disk().await? else {
         return Ok(None);
     };
     // Match by number, because the counter in the file name changes with each boot and in this
@@ -362,20 +362,23 @@ async fn restore_boot_attempts(name: &str) -> anyhow::Result<Option<BootEntry>> 
     };
     let restored = entry.with_tries_restored();
     boot_loader::rename_entry(esp.mount_point(), &entry, &restored)?;
+    esp.copy_to_mirror().await?;
     Ok(Some(restored))
 }
 
 async fn conclude_entry(entry: &BootEntry, passed: bool) -> anyhow::Result<BootEntry> {
-    let esp = MountedEsp::mount_booted()
+    let esp = BootPartitions::mount_if_booted_from_disk()
         .await?
         .context("cannot store the result of the trial boot: cannot find the boot partition")?;
-    if passed {
+    let concluded = if passed {
         boot_loader::confirm_entry(esp.mount_point(), entry)?;
-        Ok(entry.marked_good())
+        entry.marked_good()
     } else {
         boot_loader::rename_entry(esp.mount_point(), entry, &entry.marked_failed())?;
-        Ok(entry.marked_failed())
-    }
+        entry.marked_failed()
+    };
+    esp.copy_to_mirror().await?;
+    Ok(concluded)
 }
 
 #[cfg(test)]

@@ -53,6 +53,9 @@ pub struct ReleaseManifest {
     /// The full versions of the older etcd minor versions that are also bundled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub older_etcd: Vec<String>,
+    /// The layers below the etcd and state file systems that the release can open, such as `raid1`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disk_layers: Vec<String>,
     /// The files to install, in the order in which they appear in the release file.
     pub parts: Vec<ReleasePart>,
     /// The kernel image and arguments with which the boot loader boots this release.

@@ -4,6 +4,7 @@
 use machine_config::MachineConfig;
 
 use super::{OsVersion, ReleaseManifest};
+use crate::layout::DiskLayout;
 use crate::minor_versions::PinnedVersions;
 
 /// The machine state that the preflight checks for a release need.
@@ -15,6 +16,8 @@ pub struct PreflightContext<'a> {
     pub min_version: OsVersion,
     /// Whether a hypervisor, PXE or an installer image provides the kernel.
     pub external_kernel: bool,
+    /// How the machine's disks store the etcd and state volumes.
+    pub disk_layout: DiskLayout,
     /// The OS version that is on trial and has not passed its health checks yet, if any.
     pub version_on_trial: Option<OsVersion>,
     /// The Kubernetes and etcd minor versions that the machine has stored.
@@ -65,6 +68,13 @@ pub fn preflight_failures(
             "version {version} requires at least version {}, but this machine runs {}: upgrade to an intermediate release first",
             manifest.from, context.version
         ));
+    }
+    for layer in context.disk_layout.required_layers() {
+        if !manifest.disk_layers.iter().any(|known| known == layer) {
+            failures.push(format!(
+                "version {version} cannot open this machine's disks, because it does not support {layer}: use a newer release"
+            ));
+        }
     }
     let missing = context.pins.describe_unbundled_versions(
         context.config,
@@ -123,6 +133,7 @@ mod tests {
             version: version("1.1.0"),
             min_version: version("1.0.0"),
             external_kernel: false,
+            disk_layout: DiskLayout::Single,
             version_on_trial: None,
             pins: &pins,
             api_server: None,
@@ -153,6 +164,17 @@ mod tests {
         ] {
             assert!(found.contains(expected), "{expected} in {found}");
         }
+        let mirrored = PreflightContext {
+            disk_layout: DiskLayout::Raid1,
+            ..passing.clone()
+        };
+        let found = preflight_failures(&manifest, &mirrored).join("\n");
+        assert!(found.contains("does not support raid1"), "{found}");
+        let with_raid = ReleaseManifest {
+            disk_layers: vec!["luks2".to_owned(), "raid1".to_owned()],
+            ..manifest.clone()
+        };
+        assert!(preflight_failures(&with_raid, &mirrored).is_empty());
         let same = PreflightContext {
             version: manifest.version,
             ..passing

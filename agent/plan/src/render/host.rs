@@ -86,6 +86,7 @@ pub(crate) fn host_files_with_network(
     files.extend(network::network_files(network));
     files.extend(hardware::hardware_files(config));
     files.extend(volumes::render_volumes_file(config));
+    files.extend(volumes::render_mirror_selectors_file(config));
     files.extend(syslog::render_syslog_files(config));
     files
 }

@@ -1,8 +1,9 @@
-//! Renders the list of data volumes for the systemd unit that mounts them.
+//! Renders the config's disk settings for the systemd units that manage the disks.
 
 use machine_config::MachineConfig;
 
 use crate::files::RenderedFile;
+use crate::mirror::rebuild::RebuildSelectors;
 
 /// The file from which the mount unit reads the list of data volumes.
 pub const VOLUMES_FILE: &str = "/etc/machined/volumes.json";
@@ -14,6 +15,18 @@ pub(super) fn render_volumes_file(config: &MachineConfig) -> Option<RenderedFile
     let text = text.filter(|_| !volumes.is_empty())?;
     Some(RenderedFile::world_readable(
         VOLUMES_FILE,
+        format!("{text}\n"),
+    ))
+}
+
+/// The file from which `machined-mirror.service` reads which empty disks it may use.
+pub const MIRROR_SELECTORS_FILE: &str = "/etc/machined-mirror/selectors.json";
+
+/// Renders the selectors for replacement disks, or returns `None` if the config has no mirror.
+pub(super) fn render_mirror_selectors_file(config: &MachineConfig) -> Option<RenderedFile> {
+    let text = serde_json::to_string_pretty(&RebuildSelectors::from_config(config)?).ok()?;
+    Some(RenderedFile::world_readable(
+        MIRROR_SELECTORS_FILE,
         format!("{text}\n"),
     ))
 }

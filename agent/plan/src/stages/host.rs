@@ -20,6 +20,7 @@ pub(super) fn plan_host_settings(ctx: &StageContext<'_>) -> Verdict {
         render::TRUSTED_CAS_FILE,
         render::MODULE_PARAMETERS_FILE,
         render::REGISTRY_HOSTS_DIR,
+        render::MIRROR_SELECTORS_FILE,
     ] {
         actions.extend(plan_stale_file_removals(ctx, path));
     }

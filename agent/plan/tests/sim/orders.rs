@@ -299,8 +299,8 @@ impl World {
             )
         };
         let due = done > 0
-            || reinstall::find_disk_with_installation(&disks)
-                .is_ok_and(|disk| disk.map(due) == Some(Ok(true)));
+            || reinstall::find_installed_disks(&disks)
+                .is_ok_and(|disks| disks.first().copied().map(due) == Some(Ok(true)));
         operations.reinstall_step = Some(done + 1);
         match reinstall::REINSTALL_STEPS.get(done).filter(|_| due) {
             Some(ReinstallStep::DisableBoot) => operations.disabled = true,
@@ -330,6 +330,7 @@ fn disk(operations: &Operations) -> Disk {
         path: String::new(),
         name: format!("usr-{installed}"),
         formatted: true,
+        ..DiskPartition::default()
     };
     Disk {
         path: String::new(),
@@ -338,6 +339,7 @@ fn disk(operations: &Operations) -> Disk {
         serial: String::new(),
         wwn: String::new(),
         bytes: 0,
+        sector_bytes: 512,
         usb: false,
         unusable: None,
         contents: if operations.disabled {

@@ -29,12 +29,12 @@ pub async fn handle_install(
     if let (false, InstallProgress::Running { device, .. }) =
         (is_dry_run, &*installer.progress().borrow())
     {
-        return Ok(stream_progress(installer, plan_response(&[], device)));
+        return Ok(stream_progress(installer, plan_response(&[], device, None)));
     }
     let listed = disks::list_disks().await;
     let disks = listed.map_err(|error| Status::internal(format!("{error:#}")))?;
     if request.document.is_empty() {
-        return Ok(stream::iter([Ok(plan_response(&disks, ""))]).boxed());
+        return Ok(stream::iter([Ok(plan_response(&disks, "", None))]).boxed());
     }
     let (text, bundle) = parse_first_config(request.document).await?;
     let requested = selector_from_proto(request.disk.unwrap_or_default())?;
@@ -43,10 +43,15 @@ pub async fn handle_install(
     } else {
         &requested
     };
-    let disk = install::select_install_disk(&disks, disk_selector).map_err(|refusal| {
-        convert::config_field_conflict_status("machine.install.disk", refusal.reason, &refusal.hint)
+    let field = match bundle.config.mirror_disk_selector() {
+        Some(_) => "machine.install",
+        None => "machine.install.disk",
+    };
+    let targets = install::select_install_disks(&disks, disk_selector, &bundle.config);
+    let targets = targets.map_err(|refusal| {
+        convert::config_field_conflict_status(field, refusal.reason, &refusal.hint)
     })?;
-    let plan = plan_response(&disks, &disk.path);
+    let plan = plan_response(&disks, &targets.first.path, targets.second.as_ref());
     if request.dry_run {
         return Ok(stream::iter([Ok(plan)]).boxed());
     }
@@ -54,7 +59,7 @@ pub async fn handle_install(
         sent_ms: convert::timestamp_if_positive(request.sent_ms),
         ..ConfigSubmission::new(text, bundle, by)
     };
-    installer.start_install(disk, accepted);
+    installer.start_install(targets, accepted);
     Ok(stream_progress(installer, plan))
 }
 
@@ -95,7 +100,7 @@ fn progress_to_proto(progress: &InstallProgress) -> Result<v1::InstallResponse, 
     })
 }
 
-fn plan_response(disks: &[Disk], device: &str) -> v1::InstallResponse {
+fn plan_response(disks: &[Disk], device: &str, mirror: Option<&Disk>) -> v1::InstallResponse {
     let disk = |disk: &Disk| v1::Disk {
         device: disk.path.clone(),
         model: disk.model.clone(),
@@ -114,6 +119,7 @@ fn plan_response(disks: &[Disk], device: &str) -> v1::InstallResponse {
     let plan = v1::InstallPlan {
         disks: disks.iter().map(disk).collect(),
         device: device.to_owned(),
+        mirror_device: mirror.map(|disk| disk.path.clone()).unwrap_or_default(),
     };
     v1::InstallResponse {
         plan: Some(plan),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machined_proto::v1::machine_service_server::MachineServiceServer;
+use machined_proto::v1::raid_service_server::RaidServiceServer;
 use machined_proto::v1::rollout_service_server::RolloutServiceServer;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -14,6 +15,7 @@ use super::digest_mask::DigestMasker;
 use crate::api::authz::{CallerRole, RequiredAccess, required_access};
 use crate::api::budget::{KeyedRateLimiter, RateLimit};
 use crate::api::limited::MessageSizeLimitRouter;
+use crate::api::raid::RaidApi;
 use crate::api::rollout::RolloutApi;
 use crate::api::{ApiContext, metrics};
 
@@ -33,7 +35,7 @@ const SIGNING_RATE: RateLimit = RateLimit {
     refill_interval: Duration::from_secs(600),
 };
 
-/// Builds the routes of a configured machine: the machine and rollout services, metrics, health and
+/// Builds the routes of a configured machine: the machine, rollout and RAID services, metrics, health and
 /// reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
@@ -48,6 +50,8 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         large: rollouts.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
         needs_large_limit: is_admin_call,
     };
+    let raid = RaidServiceServer::new(RaidApi(parts.clone()))
+        .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let machine = MachineHandler {
         parts,
         streams: stream_slots(),
@@ -73,12 +77,14 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
     let routes = Routes::from(metrics)
         .add_service(machine)
         .add_service(rollouts)
+        .add_service(raid)
         .add_service(health_service);
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(machined_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("machine.v1.MachineService")
         .with_service_name("machine.v1.RolloutService")
+        .with_service_name("machine.v1.RaidService")
         .with_service_name("grpc.health.v1.Health")
         .build_v1();
     match reflection {

@@ -172,6 +172,7 @@ impl MachineHandler {
             version: system.running,
             min_version: system.min_version,
             external_kernel: !system.boots_from_disk,
+            disk_layout: system.disk_layout,
             version_on_trial: system.version_on_trial(),
             pins: &pins,
             api_server: self.cluster_minor(&manifest.bundled_minors()).await,

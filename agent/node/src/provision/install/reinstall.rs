@@ -4,12 +4,14 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use machine_plan::disks::Disk;
+use machine_plan::disks::{Disk, DiskContents};
+use machine_plan::layout::{ESP_NAME, SystemVolume};
 use machine_plan::minor_versions::OsImageVersions;
-use machine_plan::reinstall::{REINSTALL_STEPS, RecordedOsVersions, ReinstallStep};
+use machine_plan::mirror::assembly::{AssemblyPlan, plan_assembly};
+use machine_plan::reinstall::{REINSTALL_STEPS, RecordedOsVersions, ReinstallStep, has_raid_state};
 
 use super::layout::{PartitionOffsets, PartitionSpec};
 use super::write::{self, InstallSource};
@@ -18,14 +20,17 @@ use crate::boot;
 use crate::host::{firmware, image};
 use crate::ledger::Ledger;
 use crate::paths;
+use crate::storage::disks::boot_block::clear_boot_block;
 use crate::storage::disks::table::{self, PartitionEntry};
+use crate::storage::mirror::assembly::FoundMirror;
+use crate::storage::{disks, raid};
 use crate::upgrade::release::{self, EMPTY_SLOT_NAME};
 
 /// The source files and target partitions of one reinstall.
 #[derive(Clone)]
 pub(super) struct Reinstall {
     source: InstallSource,
-    disk: std::path::PathBuf,
+    disk: PathBuf,
     layout: PartitionOffsets,
     /// The target partitions for `/usr` and its hash tree, each with its new name and UUID.
     slot: Vec<(PartitionEntry, PartitionSpec)>,
@@ -90,11 +95,11 @@ impl Reinstall {
             ..
         } = self.clone();
         match step {
-            ReinstallStep::DisableBoot => write::clear_boot_block(&disk, layout.esp, &[]),
+            ReinstallStep::DisableBoot => clear_boot_block(&disk, layout.esp, &[]),
             ReinstallStep::CopyImage => {
                 run_blocking(move || {
                     write::copy_image_except_boot_block(&source, &disk, layout, |_, _| {})?;
-                    write::drop_page_cache(&disk)?;
+                    disks::drop_page_cache(&disk)?;
                     verify_copy(&source.usr, &disk, layout.usr)?;
                     verify_copy(&source.verity, &disk, layout.verity)
                 })
@@ -186,33 +191,82 @@ pub(super) fn check_stored_config(
     Ok(config.hardware().kernel_arguments.clone())
 }
 
-impl Installer {
-    /// Reads the result of the last upgrade from a disk's state partition. Returns an empty history
-    /// if the partition is unreadable.
-    pub async fn slot_history(disk: &Disk) -> RecordedOsVersions {
-        let Some(state) = disk.partitions.iter().find(|part| part.name == "state") else {
-            return RecordedOsVersions::default();
+/// An installed machine, as the installer finds it on one disk or on a mirror.
+pub struct ExistingInstallation {
+    /// The disk on which the OS is reinstalled. On a mirror, a disk with the current data.
+    pub disk: Disk,
+    mirror: Option<(FoundMirror, AssemblyPlan)>,
+}
+
+impl ExistingInstallation {
+    /// Examines the disks of one installed machine. Returns `None` if there are none, and fails if
+    /// they belong to a mirror whose current disk is missing.
+    pub async fn open(disks: &[&Disk]) -> anyhow::Result<Option<Self>> {
+        // A disk that boots is preferred, because it may need no reinstall.
+        let preferred = disks
+            .iter()
+            .min_by_key(|disk| disk.contents != DiskContents::Installation);
+        let Some(&preferred) = preferred else {
+            return Ok(None);
         };
-        let partition = std::path::PathBuf::from(&state.path);
-        let read = run_blocking(move || {
-            state::with_read_only_state(&partition, |var| Ok(release::slot_history(var)))
-        });
-        read.await
-            .inspect_err(|error| {
-                tracing::warn!("cannot read the result of the last OS upgrade from the installed disk's state partition: {error:#}")
-            })
-            .unwrap_or_default()
+        if !disks.iter().copied().any(has_raid_state) {
+            let disk = preferred.clone();
+            return Ok(Some(Self { disk, mirror: None }));
+        }
+        let found = FoundMirror::wait_for_disks(Path::new(&preferred.path)).await?;
+        let plan = plan_assembly(&found.disks, &found.record)?;
+        let disk = plan.state[0].clone();
+        let mirror = Some((found, plan));
+        Ok(Some(Self { disk, mirror }))
     }
 
+    /// Returns the mirror's other disk, if it has the current data too.
+    fn second_disk(&self) -> Option<&Disk> {
+        self.mirror.as_ref().and_then(|(_, plan)| plan.state.get(1))
+    }
+
+    /// Mounts the state volume read-only while `reader` runs. Returns the default value if the
+    /// machine has never booted and therefore has no state volume.
+    async fn read_state<T: Default + Send + 'static>(
+        &self,
+        reader: impl FnOnce(&Path) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let device = match (
+            &self.mirror,
+            self.disk.partition(SystemVolume::State.name()),
+        ) {
+            (_, None) => return Ok(T::default()),
+            (None, Some(partition)) => PathBuf::from(&partition.path),
+            (Some((found, plan)), _) => {
+                found.start_arrays(plan).await?;
+                raid::array_device(SystemVolume::State)
+            }
+        };
+        let read = run_blocking(move || state::with_read_only_state(&device, reader)).await;
+        raid::stop_arrays().await.and(read)
+    }
+
+    /// Reads the result of the last upgrade from the state volume. Returns an empty history if the
+    /// volume is unreadable.
+    pub async fn slot_history(&self) -> RecordedOsVersions {
+        let read = self.read_state(|var| Ok(release::slot_history(var))).await;
+        read.inspect_err(|error| {
+            tracing::warn!("cannot read the result of the last OS upgrade from the installed disk's state partition: {error:#}")
+        })
+        .unwrap_or_default()
+    }
+}
+
+impl Installer {
     /// Reinstalls the OS on a disk, keeping its data, and reboots from it. Fails if an install is
     /// already running.
-    pub async fn reinstall(&self, disk: &Path) -> anyhow::Result<()> {
-        let device = disk.display().to_string();
+    pub async fn reinstall(&self, installation: &ExistingInstallation) -> anyhow::Result<()> {
+        let device = installation.disk.path.clone();
         ensure!(
             self.try_claim(&device),
             "an OS install is already in progress on this machine"
         );
-        match self.run_reinstall(disk, &device).await {
+        match self.run_reinstall(installation).await {
             Ok(()) => {
                 self.report(
                     &device,
@@ -231,27 +285,25 @@ impl Installer {
         }
     }
 
-    async fn run_reinstall(&self, disk: &Path, device: &str) -> anyhow::Result<()> {
+    async fn run_reinstall(&self, installation: &ExistingInstallation) -> anyhow::Result<()> {
+        let device = &installation.disk.path;
+        let disk = Path::new(device);
         let reinstall = Reinstall::new(&self.source, disk).await?;
-        let (state, usr) = (
-            table::read_partitions(disk)
-                .await?
-                .into_iter()
-                .find(|entry| entry.name == "state"),
-            self.source.usr.clone(),
-        );
-        let arguments = run_blocking(move || {
-            // Read all of `/usr` through dm-verity first, while the disk is still bootable.
-            let read =
-                File::open(&usr).and_then(|mut usr| std::io::copy(&mut usr, &mut std::io::sink()));
-            read.context("cannot read the installer image, which may be damaged")?;
-            state.map_or(Ok(Vec::new()), |state| {
-                state::with_read_only_state(&state.node, |var| {
-                    check_stored_config(var, image::running_image_versions().as_ref())
-                })
-            })
+        let usr = self.source.usr.clone();
+        // Read all of `/usr` through dm-verity first, while the disk is still bootable.
+        let read = run_blocking(move || {
+            let mut usr = File::open(&usr)?;
+            Ok(std::io::copy(&mut usr, &mut std::io::sink())?)
         });
-        let arguments = arguments.await?;
+        read.await
+            .context("cannot read the installer image, which may be damaged")?;
+        let check = |var: &Path| check_stored_config(var, image::running_image_versions().as_ref());
+        let arguments = installation.read_state(check).await?;
+        // The second disk must not boot the old OS while the first disk is being rewritten.
+        let second = installation.second_disk();
+        if let Some(esp) = second.and_then(|second| second.partition(ESP_NAME)) {
+            clear_boot_block(Path::new(&esp.path), 0, &[])?;
+        }
         for (step, percent) in REINSTALL_STEPS.into_iter().zip([5, 10, 90, 95]) {
             self.report(
                 device,
@@ -262,7 +314,8 @@ impl Installer {
             reinstall.run_step(step).await?;
         }
         firmware::clear_boot_overrides();
-        self.configure_boot(disk, &arguments).await;
+        let second = second.map(|second| Path::new(&second.path));
+        self.configure_boot(disk, second, &arguments).await;
         Ok(())
     }
 }

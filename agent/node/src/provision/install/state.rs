@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use serde::{Deserialize, Serialize};
 
 use super::sync_time;
 use crate::boot;
@@ -15,11 +16,32 @@ use crate::paths;
 /// The temporary mount point of the state partition.
 const MOUNT_POINT: &str = "/run/machined/state";
 
+/// The files that a machine without a config has written, and that its new state volume needs.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CarriedFiles {
+    /// The seed's network config. A machine that has a config does not read the seed again.
+    seed_network: Option<String>,
+    /// The audit log, which records who sent the config.
+    audit_log: Option<String>,
+}
+
+impl CarriedFiles {
+    /// Reads the files from the running system.
+    pub fn read() -> Self {
+        Self {
+            seed_network: std::fs::read_to_string(paths::SEED_NETWORK_CONFIG_FILE).ok(),
+            audit_log: std::fs::read_to_string(paths::AUDIT_LOG).ok(),
+        }
+    }
+}
+
 /// Stores the first config on the state partition. If the machine will run etcd, also measures the
 /// disk's sync latency and returns a report. Blocks the thread.
 pub fn store_first_config(
     partition: &Path,
     accepted: ConfigSubmission,
+    carried: &CarriedFiles,
 ) -> anyhow::Result<Option<String>> {
     let runs_etcd = accepted.bundle.config.has_etcd_member();
     with_mounted_state(partition, MountFlags::empty(), |mount_point| {
@@ -27,7 +49,7 @@ pub fn store_first_config(
         let speed = runs_etcd
             .then(|| sync_time::measure_sync_latency(mount_point).ok())
             .flatten();
-        write_initial_state(mount_point, accepted).map(|()| speed)
+        write_initial_state(mount_point, accepted, carried).map(|()| speed)
     })
 }
 
@@ -61,18 +83,21 @@ pub fn with_mounted_state<T>(
 
 /// Writes the first config, the seed's network config and the audit log to the state partition
 /// mounted at `var`.
-pub fn write_initial_state(var: &Path, accepted: ConfigSubmission) -> anyhow::Result<()> {
+pub fn write_initial_state(
+    var: &Path,
+    accepted: ConfigSubmission,
+    carried: &CarriedFiles,
+) -> anyhow::Result<()> {
     let dir = paths::path_under_state_mount(var, paths::STATE_DIR);
     durable::make_directories(&var.join("lib"))
         .context("cannot create /var/lib on the newly installed state partition")?;
     durable::make_directory(&dir, 0o700).context(
         "cannot create the agent's state directory on the newly installed state partition",
     )?;
-    // The installed machine has a config, so it does not read the seed again.
-    if let Ok(network) = std::fs::read(paths::SEED_NETWORK_CONFIG_FILE) {
+    if let Some(network) = &carried.seed_network {
         durable::write_atomically(
             &paths::path_under_state_mount(var, paths::SEED_NETWORK_CONFIG_FILE),
-            &network,
+            network.as_bytes(),
             0o600,
         )
         .context("cannot copy the seed's network-config to the state partition")?;
@@ -82,11 +107,10 @@ pub fn write_initial_state(var: &Path, accepted: ConfigSubmission) -> anyhow::Re
         boot::ledger_clock_fn(),
     )?;
     ledger.store_config(accepted)?;
-    // The audit log records who requested the install, but so far it exists only in memory.
-    if let Ok(written) = std::fs::read(paths::AUDIT_LOG) {
+    if let Some(written) = &carried.audit_log {
         durable::write_atomically(
             &paths::path_under_state_mount(var, paths::AUDIT_LOG),
-            &written,
+            written.as_bytes(),
             0o600,
         )
         .context("cannot copy the installer's audit log to the newly installed state partition")?;

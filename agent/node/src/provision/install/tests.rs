@@ -56,7 +56,7 @@ fn reinstall_rejects_unreadable_stored_config_or_incompatible_kubernetes_version
         Ok(Vec::new()),
         "the disk has no config"
     );
-    state::write_initial_state(var.path(), accepted()).unwrap();
+    state::write_initial_state(var.path(), accepted(), &CarriedFiles::default()).unwrap();
     let minor = accepted()
         .bundle
         .config
@@ -228,11 +228,13 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             }
             let definitions =
                 Path::new(env!("CARGO_MANIFEST_DIR")).join("../../image/tree/usr/lib/repart.d");
-            write::create_etcd_and_state_partitions(disk, &definitions)
+            crate::storage::layout::run_repart(disk, &definitions)
                 .await
                 .unwrap();
             if steps > 3 {
-                self.with_state(|var| state::write_initial_state(var, accepted()).unwrap());
+                self.with_state(|var| {
+                    state::write_initial_state(var, accepted(), &CarriedFiles::default()).unwrap()
+                });
             }
             if steps > 5 {
                 write::write_boot_block(source, disk, layout).unwrap();
@@ -343,7 +345,7 @@ size=8MiB, name=state
                 source.verity != unreadable_source.verity
             );
             assert!(
-                disk.bytes()[1 << 20..][..write::BOOT_BLOCK_SIZE]
+                disk.bytes()[1 << 20..][..disks::boot_block::BOOT_BLOCK_SIZE]
                     .iter()
                     .all(|byte| *byte == 0),
                 "the disk must not be bootable after step {steps}"
@@ -455,7 +457,7 @@ size=8MiB, name=state
         bootable.write_all_at(&[7; 4096], 1 << 20).unwrap();
         bootable.sync_all().unwrap();
         // Without this call, the kernel serves the cached page until it is evicted.
-        write::drop_page_cache(Path::new(&part.0)).unwrap();
+        disks::drop_page_cache(Path::new(&part.0)).unwrap();
         assert_eq!(first(), 7);
     }
 

@@ -10,16 +10,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::fs::{Advice, fadvise, ioctl_blksszget};
+use rustix::fs::ioctl_blksszget;
 
 use super::fat;
 use super::layout::PartitionOffsets;
 use crate::host::programs;
+use crate::storage::disks::boot_block::{BOOT_BLOCK_SIZE, clear_boot_block};
 use crate::storage::disks::content::UNFINISHED_INSTALL_MARKER;
-
-/// The number of bytes at the start of the EFI system partition that are written last. Without
-/// them, firmware finds no file system there.
-pub const BOOT_BLOCK_SIZE: usize = 4096;
 
 /// The number of bytes copied per read and write.
 const CHUNK_SIZE: usize = 4 << 20;
@@ -29,9 +26,6 @@ const CHUNK_SIZE: usize = 4 << 20;
 const SYNC_EVERY_BYTES: u64 = 64 << 20;
 
 const SFDISK_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Timeout for creating file systems. Some disks are slow to discard their old contents.
-const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The paths of the files that an install copies to disk.
 #[derive(Debug, Clone)]
@@ -71,15 +65,6 @@ pub async fn write_partition_table(
 pub fn read_partition_script(source: &InstallSource) -> anyhow::Result<String> {
     std::fs::read_to_string(&source.table)
         .with_context(|| format!("cannot read {}", source.table.display()))
-}
-
-/// Makes the disk unbootable by overwriting the boot block at `offset` with `marker`.
-pub fn clear_boot_block(disk: &Path, offset: u64, marker: &[u8]) -> anyhow::Result<()> {
-    let (file, mut block) = (open(disk)?, marker.to_vec());
-    block.resize(BOOT_BLOCK_SIZE, 0);
-    file.write_all_at(&block, offset)
-        .and_then(|()| file.sync_all())
-        .with_context(|| format!("cannot write to {}", disk.display()))
 }
 
 fn open(disk: &Path) -> anyhow::Result<File> {
@@ -169,34 +154,6 @@ fn size_in_bytes(path: &Path) -> anyhow::Result<u64> {
             path.display()
         )
     })
-}
-
-/// Creates and formats the etcd and state partitions. Uses the same `systemd-repart` definitions as
-/// the first boot of a raw disk image.
-pub async fn create_etcd_and_state_partitions(
-    disk: &Path,
-    definitions: &Path,
-) -> anyhow::Result<()> {
-    let definitions = format!("--definitions={}", definitions.display());
-    let disk = disk.display().to_string();
-    let args = ["--dry-run=no", "--no-pager", &definitions, &disk];
-    programs::run("systemd-repart", &args, "", FORMAT_TIMEOUT)
-        .await
-        .map(drop)
-}
-
-/// Drops a partition's cached pages, so that it is read from disk again. udev probes partitions
-/// while the whole disk is being written, and the stale data stays cached as long as udev has the
-/// partition open.
-pub fn drop_page_cache(partition: &Path) -> anyhow::Result<()> {
-    File::open(partition)
-        .and_then(|file| Ok(fadvise(&file, 0, None, Advice::DontNeed)?))
-        .with_context(|| {
-            format!(
-                "cannot drop the page cache of the install target {}",
-                partition.display()
-            )
-        })
 }
 
 /// Writes the boot block, which makes the disk bootable. This is the last step of an install.

@@ -9,18 +9,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use machine_plan::disks::{Disk, DisplaySize};
+use machine_plan::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume};
 use machine_plan::reset::ExtraWipeTargets;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use super::not_wiped::SkippedDisks;
-use super::{
-    PENDING_WIPE_NAME, RECORD_FILE, STATE_NAME, find_state_partition, rename_state_partition,
-};
+use super::{RECORD_FILE, on_each_disk};
 use crate::host::cmdline;
 use crate::host::{firmware, programs};
-use crate::storage::disks;
-use crate::storage::disks::table;
-use crate::upgrade::boot_loader::esp::{self, MountedEsp};
+use crate::storage::disks::boot_block::clear_boot_block;
+use crate::storage::layout::{
+    SystemVolumes, find_partition, format_volume, rename_state_partition,
+};
+use crate::storage::{disks, system_disks};
+use crate::upgrade::boot_loader::esp::MountedEsp;
 use crate::upgrade::release;
 use crate::{boot, durable};
 
@@ -43,15 +45,28 @@ const CHUNK_SIZE: u64 = 256 << 20;
 /// How often progress is printed on the console.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The disks of a mirror that a wipe of its arrays does not reach.
+#[derive(Debug, Default)]
+pub(crate) struct OutdatedDisks {
+    /// The attached disks that are not members of a volume's array.
+    pub attached: Vec<(Disk, SystemVolume)>,
+    /// The descriptions of the disks that are not attached.
+    pub missing: Vec<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum WipeStep {
+    /// Makes an outdated disk unbootable, given its boot partition. A failure does not stop the wipe.
+    DisableBoot(PathBuf),
     /// Erases an additional disk or one of its partitions. A failure does not stop the wipe.
     EraseExtra(PathBuf),
     Erase(PathBuf),
-    /// Creates a file system with the given label.
-    Format(PathBuf, &'static str),
-    /// Restores the normal name of the state partition.
-    Finish,
+    /// Creates a volume's file system.
+    Format(PathBuf, SystemVolume),
+    /// Stores the list of disks that were not wiped on the new state volume.
+    Report(PathBuf),
+    /// Restores the normal name of a disk's state partition.
+    Finish(PathBuf),
 }
 
 pub(super) fn log_progress(message: &str) {
@@ -59,18 +74,36 @@ pub(super) fn log_progress(message: &str) {
     boot::write_to_consoles(&format!("machined: reset: {message}"));
 }
 
-pub(super) async fn run_pending_wipe(disk: &Path) -> anyhow::Result<()> {
-    if find_state_partition(disk).await?.name != PENDING_WIPE_NAME {
+async fn is_wipe_pending(volumes: &SystemVolumes) -> anyhow::Result<bool> {
+    for disk in &volumes.disks {
+        if find_partition(disk, SystemVolume::State).await?.name == PENDING_WIPE_NAME {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Wipes the volumes if a reset has marked any of their disks.
+pub(crate) async fn run_pending_wipe(
+    volumes: &SystemVolumes,
+    outdated: &OutdatedDisks,
+) -> anyhow::Result<()> {
+    if !is_wipe_pending(volumes).await? {
         return Ok(());
     }
     let mut not_wiped = SkippedDisks::default();
-    let wipe = with_mounted_esp(read_wipe_request)
+    for disk in &outdated.missing {
+        not_wiped.add_skipped_disk(format!(
+            "system disk {disk} was not wiped, because it is missing"
+        ));
+    }
+    let wipe = read_wipe_request()
         .await
         .unwrap_or_else(|error| {
             not_wiped.add_skipped_disk(format!("everything except the state partition was skipped, because the wipe request cannot be read: {error:#}"));
             ExtraWipeTargets::default()
         });
-    if let Err(error) = release::remove_other_versions(disk).await {
+    if let Err(error) = release::remove_other_versions().await {
         log_progress(&format!(
             "another OS version or old kernel arguments may remain on the disk: {error:#}"
         ));
@@ -78,32 +111,30 @@ pub(super) async fn run_pending_wipe(disk: &Path) -> anyhow::Result<()> {
     firmware::clear_boot_overrides();
     firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
     let found = find_extra_disks(&wipe, &mut not_wiped).await;
-    for step in plan_steps(disk, &wipe, &found).await? {
-        run_step(disk, &step, wipe.quick, &mut not_wiped).await?;
+    for step in plan_steps(volumes, outdated, &wipe, &found) {
+        run_step(&step, wipe.quick, &mut not_wiped).await?;
     }
     // The record has no effect now that the state partition has its normal name, so ignore errors.
-    let _ =
-        with_mounted_esp(|root| Ok(durable::remove_without_sync(&root.join(RECORD_FILE))?)).await;
+    let _ = on_each_disk(async |disk| {
+        let esp = MountedEsp::mount(&disk.esp).await?;
+        Ok(durable::remove_without_sync(
+            &esp.mount_point().join(RECORD_FILE),
+        )?)
+    })
+    .await;
     log_progress("done");
     if cmdline::has_config_arguments() {
         log_progress("rebooting to drop the kernel arguments of the previous config");
-        programs::run("systemctl", &["--force", "reboot"], "", COMMAND_TIMEOUT).await?;
+        return Err(programs::force_reboot().await);
     }
     Ok(())
 }
 
-async fn with_mounted_esp<T>(work: impl FnOnce(&Path) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    work(
-        MountedEsp::mount(Path::new(esp::SYSTEM_ESP_DEVICE))
-            .await?
-            .mount_point(),
-    )
-}
-
-fn read_wipe_request(root: &Path) -> anyhow::Result<ExtraWipeTargets> {
+async fn read_wipe_request() -> anyhow::Result<ExtraWipeTargets> {
+    let esp = MountedEsp::mount(&system_disks::primary()?.esp).await?;
     let read = || {
         anyhow::Ok(serde_json::from_slice(&std::fs::read(
-            root.join(RECORD_FILE),
+            esp.mount_point().join(RECORD_FILE),
         )?)?)
     };
     read().context("cannot read the wipe request from the boot partition")
@@ -139,11 +170,12 @@ async fn find_extra_disks(wipe: &ExtraWipeTargets, not_wiped: &mut SkippedDisks)
     Vec::new()
 }
 
-async fn plan_steps(
-    disk: &Path,
+fn plan_steps(
+    volumes: &SystemVolumes,
+    outdated: &OutdatedDisks,
     wipe: &ExtraWipeTargets,
     extra_disks: &[Disk],
-) -> anyhow::Result<Vec<WipeStep>> {
+) -> Vec<WipeStep> {
     let mut steps = Vec::new();
     for other in extra_disks {
         // Erase the partitions before the table that locates them, because a later table may put
@@ -159,31 +191,48 @@ async fn plan_steps(
                 .map(|path| WipeStep::EraseExtra(path.into())),
         );
     }
-    let entries = table::read_partitions(disk).await?;
-    let etcd = entries
-        .into_iter()
-        .find(|entry| wipe.etcd && entry.name == "etcd");
-    for (entry, label) in etcd
-        .map(|entry| (entry, "etcd"))
-        .into_iter()
-        .chain([(find_state_partition(disk).await?, STATE_NAME)])
+    let is_wiped = |volume: SystemVolume| wipe.etcd || volume == SystemVolume::State;
+    for (disk, volume) in outdated
+        .attached
+        .iter()
+        .filter(|(_, volume)| is_wiped(*volume))
     {
-        steps.extend([
-            WipeStep::Erase(entry.node.clone()),
-            WipeStep::Format(entry.node, label),
-        ]);
+        // Without its RAID superblock, the disk would boot as a single disk that has no state.
+        let esp = disk
+            .partition(ESP_NAME)
+            .filter(|_| *volume == SystemVolume::State);
+        steps.extend(esp.map(|esp| WipeStep::DisableBoot(esp.path.clone().into())));
+        let partition = volume.partition_on(disk);
+        steps.extend(partition.map(|part| WipeStep::EraseExtra(part.path.clone().into())));
     }
-    steps.push(WipeStep::Finish);
-    Ok(steps)
+    let devices = [volumes.etcd.as_ref(), Some(&volumes.state)];
+    for (volume, device) in SystemVolume::ALL.into_iter().zip(devices) {
+        if let Some(device) = device.filter(|_| is_wiped(volume)) {
+            steps.push(WipeStep::Erase(device.clone()));
+            steps.push(WipeStep::Format(device.clone(), volume));
+        }
+    }
+    // Store the list before renaming the partitions, so that after a power failure the wipe runs and
+    // reports again.
+    steps.push(WipeStep::Report(volumes.state.clone()));
+    steps.extend(volumes.disks.iter().cloned().map(WipeStep::Finish));
+    steps
 }
 
 async fn run_step(
-    disk: &Path,
     step: &WipeStep,
     quick: bool,
     not_wiped: &mut SkippedDisks,
 ) -> anyhow::Result<()> {
     match step {
+        WipeStep::DisableBoot(esp) => {
+            if let Err(error) = clear_boot_block(esp, 0, &[]) {
+                log_progress(&format!(
+                    "an outdated system disk may still boot: {error:#}"
+                ));
+            }
+            Ok(())
+        }
         WipeStep::EraseExtra(device) => {
             if let Err(error) = erase(device, quick).await {
                 not_wiped.add_skipped_disk(format!("{error:#}"));
@@ -191,42 +240,16 @@ async fn run_step(
             Ok(())
         }
         WipeStep::Erase(device) => erase(device, quick).await,
-        // These options match the ones that systemd-repart uses.
-        WipeStep::Format(device, label) => {
-            let device = device.display().to_string();
-            let args = [
-                "-q",
-                "-F",
-                "-L",
-                label,
-                "-I",
-                "256",
-                "-m",
-                "0",
-                "-b",
-                "4096",
-                "-T",
-                "default",
-                "-E",
-                "lazy_itable_init=1",
-                &device,
-            ];
-            programs::run("mkfs.ext4", &args, "", COMMAND_TIMEOUT)
-                .await
-                .map(drop)
-        }
-        WipeStep::Finish => {
-            // Store the list before renaming the partition, so that after a power failure the wipe
-            // runs and reports again.
-            if let Err(error) =
-                not_wiped.write_to_state_partition(&find_state_partition(disk).await?.node)
-            {
+        WipeStep::Format(device, volume) => format_volume(device, *volume).await,
+        WipeStep::Report(state) => {
+            if let Err(error) = not_wiped.write_to_state_partition(state) {
                 log_progress(&format!(
                     "cannot store the list of disks that were not wiped: {error:#}"
                 ));
             }
-            rename_state_partition(disk, STATE_NAME).await
+            Ok(())
         }
+        WipeStep::Finish(disk) => rename_state_partition(disk, SystemVolume::State.name()).await,
     }
 }
 

@@ -1,10 +1,15 @@
-//! Waits for a newly created partition to appear, and finds its device by partition name.
+//! The kernel's view of partitions: waits for new partitions to appear, and finds their devices and disks.
 
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::table::parse_partitions;
+use anyhow::Context;
+use machine_plan::layout::PartitionExtent;
+use rustix::fs::{Advice, fadvise};
+
+use super::table::{PartitionEntry, parse_partitions, read_partitions};
 use super::{COMMAND_TIMEOUT, programs};
 
 /// How long a new partition may take to appear.
@@ -32,6 +37,76 @@ pub async fn wait_for_partition(disk: &Path, name: &str) -> anyhow::Result<PathB
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Makes the kernel use a disk's changed partition table, even if some partitions are in use.
+/// Returns the partitions once each has a device with the right position.
+pub async fn register_partitions(disk: &Path) -> anyhow::Result<Vec<PartitionEntry>> {
+    let path = disk.display().to_string();
+    // udev may be rereading the table at the same time, so only the result is checked.
+    if let Err(error) = programs::run("partx", &["--update", &path], "", COMMAND_TIMEOUT).await {
+        tracing::info!("cannot update the kernel's partitions of {path}: {error:#}");
+    }
+    let entries = read_partitions(disk).await?;
+    let last = entries.last();
+    let last = last.with_context(|| format!("disk {path} has no partitions"))?;
+    wait_for_partition(disk, &last.name).await?;
+    for PartitionEntry {
+        node, start, size, ..
+    } in &entries
+    {
+        anyhow::ensure!(
+            kernel_extent(node)
+                == Some(PartitionExtent {
+                    start: *start,
+                    size: *size
+                }),
+            "the kernel still uses the old position of partition {}",
+            node.display()
+        );
+    }
+    Ok(entries)
+}
+
+/// Returns a partition's position as the kernel knows it.
+pub fn kernel_extent(partition: &Path) -> Option<PartitionExtent> {
+    let in_sysfs = Path::new("/sys/class/block").join(partition.file_name()?);
+    let bytes = |name: &str| {
+        let sectors = std::fs::read_to_string(in_sysfs.join(name)).ok()?;
+        // sysfs counts 512-byte sectors, whatever the disk's sector size.
+        sectors.trim().parse::<u64>().ok()?.checked_mul(512)
+    };
+    Some(PartitionExtent {
+        start: bytes("start")?,
+        size: bytes("size")?,
+    })
+}
+
+/// Returns the device path of the disk that contains a partition.
+pub fn parent_disk(partition: &Path) -> anyhow::Result<PathBuf> {
+    let found = parent_disk_in_sysfs(partition)
+        .and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
+    found.with_context(|| {
+        format!(
+            "cannot find the disk that contains partition {}",
+            partition.display()
+        )
+    })
+}
+
+/// Returns the sysfs directory of the disk that contains a partition.
+pub fn parent_disk_in_sysfs(partition: &Path) -> Option<PathBuf> {
+    let partition = partition.canonicalize().ok()?;
+    let sysfs_path = Path::new("/sys/class/block").join(partition.file_name()?);
+    Some(sysfs_path.canonicalize().ok()?.parent()?.to_owned())
+}
+
+/// Drops a device's cached pages, so that it is read from disk again. A partition's cache does not
+/// see writes to the whole disk or by md, and lasts as long as udev has the partition open.
+pub fn drop_page_cache(device: &Path) -> anyhow::Result<()> {
+    File::open(device)
+        .and_then(|file| Ok(fadvise(&file, 0, None, Advice::DontNeed)?))
+        .with_context(|| format!("cannot drop the page cache of {}", device.display()))
 }
 
 /// Whether the partition's device stays in place.

@@ -1,4 +1,4 @@
-//! Reads and renames the entries of a disk's partition table with `sfdisk`. The kernel's and udev's
+//! Reads, writes and renames the entries of a disk's partition table with `sfdisk`. The kernel's and udev's
 //! view of the table may be out of date.
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::host::programs;
 const SFDISK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A partition as listed by `sfdisk --json`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct PartitionEntry {
     /// The partition's device path.
     pub node: PathBuf,
@@ -31,6 +31,68 @@ pub struct PartitionEntry {
     /// The partition size in bytes.
     #[serde(default)]
     pub size: u64,
+    /// The GPT attribute flags in `sfdisk`'s notation, or empty if none is set.
+    #[serde(default)]
+    pub attrs: String,
+}
+
+/// What happens to the data on a disk that gets a new partition table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExistingData {
+    /// The data stays, and the disk may be in use.
+    Keep,
+    /// The signatures of file systems and arrays are erased.
+    Erase,
+}
+
+/// Replaces a disk's partition table. An entry without a UUID gets a random one.
+pub async fn write_partitions(
+    disk: &Path,
+    entries: &[PartitionEntry],
+    existing: ExistingData,
+) -> anyhow::Result<()> {
+    let path = disk.display().to_string();
+    let sector = std::fs::File::open(disk)
+        .and_then(|file| Ok(u64::from(rustix::fs::ioctl_blksszget(&file)?)))
+        .with_context(|| format!("cannot read the sector size of {path}"))?;
+    let mut script = "label: gpt\n".to_owned();
+    for entry in entries {
+        let (start, size) = (entry.start / sector, entry.size / sector);
+        script += &format!("start={start}, size={size}, type={}", entry.kind);
+        for (key, value) in [
+            ("name", &entry.name),
+            ("uuid", &entry.uuid),
+            ("attrs", &entry.attrs),
+        ] {
+            if !value.is_empty() {
+                script += &format!(", {key}=\"{}\"", escape_for_sfdisk(value));
+            }
+        }
+        script.push('\n');
+    }
+    let options: &[&str] = match existing {
+        ExistingData::Keep => &[
+            "--wipe=never",
+            "--wipe-partitions=never",
+            "--no-reread",
+            "--no-tell-kernel",
+        ],
+        ExistingData::Erase => &["--wipe=always", "--wipe-partitions=always"],
+    };
+    let args = [&["--quiet", "--lock"], options, &[&path]].concat();
+    programs::run("sfdisk", &args, &script, SFDISK_TIMEOUT)
+        .await
+        .with_context(|| format!("cannot write the partition table of {path}"))?;
+    Ok(())
+}
+
+/// Escapes the characters that would end a quoted value or a line of an `sfdisk` script.
+fn escape_for_sfdisk(value: &str) -> String {
+    let escape = |c: char| match c {
+        '"' | '\\' | '\0'..='\x1f' => format!("\\x{:02x}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    value.chars().map(escape).collect()
 }
 
 /// Reads all partitions from a disk's partition table.
@@ -63,6 +125,15 @@ pub fn parse_partitions(json: &str) -> anyhow::Result<Vec<PartitionEntry>> {
         entry.size = entry.size.saturating_mul(sector);
     }
     Ok(partitions)
+}
+
+/// Returns a random UUID for a partition or an array.
+pub fn random_uuid() -> anyhow::Result<String> {
+    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/uuid");
+    Ok(uuid
+        .context("cannot generate a random UUID")?
+        .trim()
+        .to_owned())
 }
 
 impl PartitionEntry {

@@ -12,24 +12,28 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
 use crate::host::firmware::read_variable;
 use crate::host::programs;
+use crate::storage::disks::parent_disk_in_sysfs;
+use crate::storage::system_disks;
 
 /// The EFI variable that identifies the partition from which the boot loader started, as defined by
 /// systemd's boot loader interface.
 pub const BOOT_PARTITION_EFI_VARIABLE: &str =
     "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
-/// The ESP of the running system's disk, as linked by the initrd's udev rule. The UUID is not
-/// enough, because another disk may have the same one.
-pub const SYSTEM_ESP_DEVICE: &str = "/dev/machined/esp";
-
 const SECURE_BOOT_VARIABLE: &str = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
 /// The temporary mount point of the ESP.
 const MOUNT_POINT: &str = "/run/machined/esp";
 
+/// The temporary mount point of a mirror's second ESP.
+const SECOND_MOUNT_POINT: &str = "/run/machined/second-esp";
+
 /// The kernel image directories: the first for the installed image, which the boot loader finds
 /// automatically, and the second for upgrades.
 const KERNEL_IMAGE_DIRS: [&str; 2] = ["EFI/Linux", "EFI/machined"];
+
+/// The directory in which the boot loader finds kernel images without a boot entry.
+pub const AUTO_DISCOVERED_DIR: &str = "EFI/Linux/";
 
 /// The offset of the sector size field in the FAT boot sector.
 const SECTOR_SIZE_OFFSET: u64 = 11;
@@ -44,85 +48,72 @@ const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID
 const MAX_CMDLINE_BYTES: u32 = 8192;
 
 /// A mounted EFI system partition. It is unmounted on drop.
-pub struct MountedEsp(PathBuf);
+pub struct MountedEsp {
+    device: PathBuf,
+    mount_point: &'static str,
+}
 
 impl MountedEsp {
-    /// Mounts the ESP that this machine booted from. Returns `None` if the kernel was not loaded
-    /// from a disk.
-    pub async fn mount_booted() -> anyhow::Result<Option<Self>> {
-        let Some(id) = read_variable(BOOT_PARTITION_EFI_VARIABLE) else {
-            return Ok(None);
-        };
-        if Path::new(SYSTEM_ESP_DEVICE).exists() {
-            return Self::mount(Path::new(SYSTEM_ESP_DEVICE)).await.map(Some);
-        }
-        // The value is the partition UUID in UTF-16.
-        let id: Vec<_> = id.iter().copied().filter(|byte| *byte != 0).collect();
-        let id = String::from_utf8_lossy(&id).to_ascii_lowercase();
-        let device = PathBuf::from(format!("/dev/disk/by-partuuid/{}", id.trim()));
-        Self::mount(&device).await.map(Some)
-    }
-
     /// Mounts the ESP on `device` with synchronous writes.
     pub async fn mount(device: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(MOUNT_POINT)
-            .with_context(|| format!("cannot create directory {MOUNT_POINT}"))?;
+        Self::mount_at(device, MOUNT_POINT).await
+    }
+
+    /// Mounts another ESP beside the one that [`Self::mount`] has mounted.
+    pub async fn mount_second(device: &Path) -> anyhow::Result<Self> {
+        Self::mount_at(device, SECOND_MOUNT_POINT).await
+    }
+
+    async fn mount_at(device: &Path, mount_point: &'static str) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(mount_point)
+            .with_context(|| format!("cannot create directory {mount_point}"))?;
         let flags = MOUNT_FLAGS | MountFlags::SYNCHRONOUS;
         let loop_device = SmallSectorLoopDevice::attach_if_needed(device).await?;
         let source = loop_device
             .as_ref()
             .map_or(device, SmallSectorLoopDevice::path);
-        let mounted = mount(source, MOUNT_POINT, c"vfat", flags, None);
+        let mounted = mount(source, mount_point, c"vfat", flags, None);
         if let Some(loop_device) = loop_device {
             // The kernel keeps a detached loop device until it is unmounted.
             loop_device.detach().await;
         }
         mounted.with_context(|| format!("cannot mount {}", device.display()))?;
-        Ok(Self(device.to_owned()))
+        Ok(Self {
+            device: device.to_owned(),
+            mount_point,
+        })
     }
 
-    /// Returns the device path of the disk that contains this ESP.
-    pub fn containing_disk(&self) -> anyhow::Result<PathBuf> {
-        parent_disk(&self.0)
-    }
-
-    /// Remounts the ESP without synchronous writes, for copying large files. The caller must then
-    /// sync explicitly.
-    pub fn remount_without_sync_writes(&self) -> anyhow::Result<()> {
-        mount_remount(MOUNT_POINT, MOUNT_FLAGS, "")
-            .with_context(|| format!("cannot remount {}", self.0.display()))
+    /// Runs `work` without synchronous writes, for copying large files. `work` must sync
+    /// explicitly.
+    pub fn without_sync_writes(
+        &self,
+        work: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let remount = |flags| {
+            mount_remount(self.mount_point, flags, "")
+                .with_context(|| format!("cannot remount {}", self.device.display()))
+        };
+        remount(MOUNT_FLAGS)?;
+        work().and(remount(MOUNT_FLAGS | MountFlags::SYNCHRONOUS))
     }
 
     /// Returns the mount point of the ESP.
     pub fn mount_point(&self) -> &Path {
-        Path::new(MOUNT_POINT)
+        Path::new(self.mount_point)
     }
 }
 
-/// Returns the device path of the disk that contains a partition.
-pub fn parent_disk(partition: &Path) -> anyhow::Result<PathBuf> {
-    let found = parent_disk_in_sysfs(partition)
-        .and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
-    found.with_context(|| {
-        format!(
-            "cannot find the disk that contains partition {}",
-            partition.display()
-        )
-    })
-}
-
-/// Returns the sysfs directory of the disk that contains a partition.
-fn parent_disk_in_sysfs(partition: &Path) -> Option<PathBuf> {
-    let partition = partition.canonicalize().ok()?;
-    let sysfs_path = Path::new("/sys/class/block").join(partition.file_name()?);
-    Some(sysfs_path.canonicalize().ok()?.parent()?.to_owned())
-}
-
-/// Returns the partition names of the running system's disk.
-pub fn system_disk_partition_names() -> Vec<String> {
-    parent_disk_in_sysfs(Path::new(SYSTEM_ESP_DEVICE)).map_or_else(Vec::new, |disk| {
-        read_partition_names(&disk, Path::new(UDEV_DATA_DIR))
-    })
+/// Returns the partition names of each system disk.
+pub fn system_disk_partition_names() -> Vec<Vec<String>> {
+    let names = |esp: &Path| {
+        let disk = parent_disk_in_sysfs(esp);
+        disk.map_or_else(Vec::new, |disk| {
+            read_partition_names(&disk, Path::new(UDEV_DATA_DIR))
+        })
+    };
+    let disks = system_disks::list().unwrap_or_default();
+    disks.iter().map(|disk| names(&disk.esp)).collect()
 }
 
 /// The udev database. It is used because the kernel keeps the partition names from when it last
@@ -145,8 +136,8 @@ fn read_partition_names(disk: &Path, udev: &Path) -> Vec<String> {
 
 impl Drop for MountedEsp {
     fn drop(&mut self) {
-        if let Err(error) = unmount(MOUNT_POINT, UnmountFlags::DETACH) {
-            tracing::warn!("cannot unmount {MOUNT_POINT}: {error}");
+        if let Err(error) = unmount(self.mount_point, UnmountFlags::DETACH) {
+            tracing::warn!("cannot unmount {}: {error}", self.mount_point);
         }
     }
 }
@@ -284,6 +275,11 @@ pub(crate) mod tests {
 
     /// Writes a minimal kernel image that contains only a command line.
     pub(crate) fn image(root: &Path, arguments: &str) {
+        image_at(root, "EFI/Linux/machined-1.efi", arguments);
+    }
+
+    /// Like [`image`], at the given path.
+    pub(crate) fn image_at(root: &Path, path: &str, arguments: &str) {
         let mut bytes = vec![0; 0x40];
         bytes[0x3c] = 0x40;
         bytes.extend(b"PE\0\0\x64\x86\x02\0");
@@ -299,9 +295,9 @@ pub(crate) mod tests {
         }
         bytes.extend(arguments.as_bytes());
         bytes.push(0);
-        let folder = root.join(KERNEL_IMAGE_DIRS[0]);
-        std::fs::create_dir_all(&folder).unwrap();
-        crate::durable::write_atomically(&folder.join("machined-1.efi"), &bytes, 0o600).unwrap();
+        let path = root.join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        crate::durable::write_atomically(&path, &bytes, 0o600).unwrap();
     }
 
     #[test]

@@ -16,7 +16,6 @@ use machine_plan::release::ReleaseManifest;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
 
-use super::slot::InactivePartition;
 use super::{StagingProgress, USR_PARTITION_PREFIX, inactive_version, report_progress};
 use crate::files;
 use crate::host::systemd::Systemd;
@@ -24,7 +23,7 @@ use crate::host::{image, programs};
 use crate::ledger::{self, ConfigEntry, GenerationMetadata, GenerationState, Ledger};
 use crate::paths;
 use crate::storage::disks::table;
-use crate::upgrade::boot_loader::esp;
+use crate::storage::system_disks;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -48,10 +47,10 @@ struct ConfigCheckResult {
     refused: Vec<String>,
 }
 
-/// Checks that the newly written version accepts this machine's config. Its `/usr` is on the first
-/// of the partitions.
+/// Checks that the newly written version, whose `/usr` is on the partition `usr`, accepts this
+/// machine's config.
 pub async fn check_config_with_staged_release(
-    partitions: &[InactivePartition],
+    usr: &Path,
     manifest: &ReleaseManifest,
 ) -> anyhow::Result<()> {
     report_progress(&StagingProgress {
@@ -59,11 +58,6 @@ pub async fn check_config_with_staged_release(
         percent: 96,
         ..StagingProgress::default()
     });
-    let usr = &partitions
-        .first()
-        .context("the release has no /usr partition")?
-        .entry
-        .node;
     let version = manifest.version;
     let problems = run_config_check(usr, Some(&manifest.kubernetes)).await;
     let problems = problems.with_context(|| {
@@ -84,8 +78,7 @@ pub(super) async fn check_config_with_inactive_slot() -> anyhow::Result<()> {
         "{USR_PARTITION_PREFIX}{}",
         inactive_version(image::os_version()).context("the inactive slot is empty, so there is no other OS version to check the config against")?
     );
-    let partitions =
-        table::read_partitions(&esp::parent_disk(Path::new(esp::SYSTEM_ESP_DEVICE))?).await?;
+    let partitions = table::read_partitions(&system_disks::primary()?.disk).await?;
     let usr = partitions.iter().find(|partition| partition.name == name);
     let usr = usr.with_context(|| {
         format!("the system disk has no partition {name} for the OS version in the inactive slot")

@@ -89,10 +89,7 @@ pub async fn mark_inactive_slots_empty(disk: &Path, running: &str) -> anyhow::Re
 impl InactivePartition {
     /// Marks the partition as empty by giving it the empty name and a random UUID.
     pub async fn mark_empty(&self) -> anyhow::Result<()> {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context(
-            "cannot generate a random partition UUID to mark the inactive slot as empty",
-        )?;
-        self.rename(EMPTY_SLOT_NAME, id.trim()).await
+        self.rename(EMPTY_SLOT_NAME, &table::random_uuid()?).await
     }
 
     /// Gives the partition the release's name and UUID, which makes the written version

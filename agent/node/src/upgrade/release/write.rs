@@ -2,7 +2,8 @@
 //!
 //! The other version's boot entries and kernel images are removed first. Its partitions then lose
 //! their UUIDs, so that a half-written slot is never found. The new data is read back and verified
-//! before the partitions get their names.
+//! before the partitions get their names. On a mirror, each step is done on both disks before the
+//! next step starts.
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::durable;
 use crate::host::cmdline;
-use crate::upgrade::boot_loader::esp::MountedEsp;
+use crate::upgrade::boot_loader::partitions::BootPartitions;
 use crate::upgrade::boot_loader::{self, esp, signers};
 
 const CHUNK_SIZE: usize = 1 << 20;
@@ -32,13 +33,10 @@ const CHUNK_SIZE: usize = 1 << 20;
 /// page cache.
 const SYNC_EVERY_BYTES: u64 = 32 << 20;
 
-/// The directory in which the boot loader finds kernel images without a boot entry.
-const AUTO_DISCOVERED_DIR: &str = "EFI/Linux/";
-
 /// Writes the release that was received into `dir` to the inactive slot.
 pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     let manifest: ReleaseManifest = read_json(dir.join(RECEIVED_MANIFEST_FILE))?;
-    let esp = MountedEsp::mount_booted().await?.context(
+    let esp = BootPartitions::mount_if_booted_from_disk().await?.context(
         "this machine does not boot from its own disk, so it has no inactive slot for the release",
     )?;
     let running = cmdline::read();
@@ -64,6 +62,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     }
     remove_if_exists(&dir.join(STAGED_MANIFEST_FILE))?;
     remove_other_boot_entries(esp.mount_point(), usr)?;
+    esp.copy_to_mirror().await?;
     let images = manifest
         .efi_file_parts()
         .map(|(part, _)| part.bytes)
@@ -77,36 +76,42 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
         free / 1_000_000,
         images / 1_000_000
     );
-    let disk = esp.containing_disk()?;
     let mut inactive = Vec::new();
-    for (part, to) in manifest.partition_parts() {
-        let target_partition = slot::find_inactive_partition(&disk, &to.kind, usr).await?;
-        ensure!(
-            part.bytes <= target_partition.entry.size,
-            "release part {} has {} bytes, but its partition in the inactive slot has only {}",
-            part.name,
-            part.bytes,
-            target_partition.entry.size
-        );
-        target_partition.mark_empty().await?;
-        inactive.push(target_partition);
+    for disk in esp.disks() {
+        for (part, to) in manifest.partition_parts() {
+            let partition = slot::find_inactive_partition(disk, &to.kind, usr).await?;
+            ensure!(
+                part.bytes <= partition.entry.size,
+                "release part {} has {} bytes, but its partition in the inactive slot has only {}",
+                part.name,
+                part.bytes,
+                partition.entry.size
+            );
+            partition.mark_empty().await?;
+            inactive.push((part, to, partition));
+        }
     }
 
+    let slot_bytes: u64 = inactive.iter().map(|(part, ..)| part.bytes).sum();
     let mut progress = ProgressTracker {
-        total: manifest.total_bytes().saturating_mul(2),
+        total: slot_bytes.saturating_add(images).saturating_mul(2),
         ..ProgressTracker::default()
     };
-    for ((part, _), target_partition) in manifest.partition_parts().zip(&inactive) {
-        copy_and_verify(dir, part, &target_partition.entry.node, &mut progress)?;
+    for (part, _, partition) in &inactive {
+        copy_and_verify(dir, part, &partition.entry.node, &mut progress)?;
     }
-    esp.remount_without_sync_writes()?;
-    for (part, path) in manifest.efi_file_parts() {
-        install_kernel_image(dir, part, &esp.mount_point().join(path), &mut progress)?;
-    }
-    drop(esp);
-    config_check::check_config_with_staged_release(&inactive, &manifest).await?;
-    for ((_, to), target_partition) in manifest.partition_parts().zip(&inactive) {
-        target_partition.assign_release_name_and_uuid(to).await?;
+    esp.first().without_sync_writes(|| {
+        manifest.efi_file_parts().try_for_each(|(part, path)| {
+            install_kernel_image(dir, part, &esp.mount_point().join(path), &mut progress)
+        })
+    })?;
+    esp.copy_to_mirror().await?;
+    let (.., new_usr) = inactive
+        .first()
+        .context("the release has no /usr partition")?;
+    config_check::check_config_with_staged_release(&new_usr.entry.node, &manifest).await?;
+    for (_, to, partition) in &inactive {
+        partition.assign_release_name_and_uuid(to).await?;
     }
     durable::write_atomically(
         &dir.join(STAGED_MANIFEST_FILE),
@@ -148,7 +153,7 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
     // Without an entry, the boot loader finds only the originally installed kernel image.
     if boot_entries::next_entry_to_boot(&entries)
         .is_none_or(|first| first.target.image != running.path)
-        && !running.path.starts_with(AUTO_DISCOVERED_DIR)
+        && !running.path.starts_with(esp::AUTO_DISCOVERED_DIR)
     {
         let target = BootTarget {
             image: running.path.clone(),

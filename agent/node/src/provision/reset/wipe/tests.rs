@@ -45,6 +45,7 @@ mod real {
             path,
             name: String::new(),
             formatted: true,
+            ..DiskPartition::default()
         };
         Disk {
             path: disk.path().display().to_string(),
@@ -54,10 +55,18 @@ mod real {
             serial: String::new(),
             wwn: String::new(),
             bytes: 0,
+            sector_bytes: 512,
             usb: false,
             unusable: None,
             contents: DiskContents::Empty,
         }
+    }
+
+    async fn state_name(disk: &LoopDisk) -> String {
+        find_partition(disk.path(), SystemVolume::State)
+            .await
+            .unwrap()
+            .name
     }
 
     #[tokio::test]
@@ -81,34 +90,30 @@ mod real {
                     .await
                     .unwrap();
                 system_disk.register_partitions();
-                let all = plan_steps(system_disk.path(), &wipe, &[observed_disk(&data_disk)])
+                let volumes = SystemVolumes::on_single_disk(system_disk.path())
                     .await
                     .unwrap();
+                let all = plan_steps(
+                    &volumes,
+                    &OutdatedDisks::default(),
+                    &wipe,
+                    &[observed_disk(&data_disk)],
+                );
                 for step in &all[..completed_steps] {
-                    run_step(
-                        system_disk.path(),
-                        step,
-                        quick,
-                        &mut SkippedDisks::default(),
-                    )
-                    .await
-                    .unwrap();
+                    run_step(step, quick, &mut SkippedDisks::default())
+                        .await
+                        .unwrap();
                 }
                 let finished = completed_steps == all.len();
                 assert_eq!(
-                    find_state_partition(system_disk.path()).await.unwrap().name == STATE_NAME,
+                    state_name(&system_disk).await == "state",
                     finished,
                     "after {completed_steps} of {all:?}"
                 );
                 for step in all.iter().filter(|_| !finished) {
-                    run_step(
-                        system_disk.path(),
-                        step,
-                        quick,
-                        &mut SkippedDisks::default(),
-                    )
-                    .await
-                    .unwrap();
+                    run_step(step, quick, &mut SkippedDisks::default())
+                        .await
+                        .unwrap();
                 }
                 let labels: Vec<_> = system_disk.parts().iter().map(|part| label(part)).collect();
                 assert_eq!(
@@ -128,14 +133,65 @@ mod real {
                         (usize::from(!etcd), 0)
                     );
                 }
-                assert_eq!(
-                    find_state_partition(system_disk.path()).await.unwrap().name,
-                    STATE_NAME
-                );
+                assert_eq!(state_name(&system_disk).await, "state");
                 if finished {
                     break;
                 }
             }
+        }
+    }
+
+    /// Loop devices stand in for the arrays, so that this test needs no md support in the kernel.
+    #[tokio::test]
+    async fn mark_on_either_disk_wipes_a_mirror_and_its_outdated_disk_despite_a_power_cut() {
+        let wipe = ExtraWipeTargets {
+            etcd: true,
+            ..ExtraWipeTargets::default()
+        };
+        for marked in [0, 1] {
+            let current = [(); 2].map(|()| LoopDisk::new(100 << 20, SYSTEM_DISK_TABLE));
+            let (arrays, old) = (
+                disk_with_secrets(DATA_DISK_TABLE),
+                disk_with_secrets(SYSTEM_DISK_TABLE),
+            );
+            let volumes = SystemVolumes {
+                disks: current.iter().map(|disk| disk.path().to_owned()).collect(),
+                etcd: Some(arrays.parts()[0].clone().into()),
+                state: arrays.parts()[1].clone().into(),
+            };
+            let mut old_disk = observed_disk(&old);
+            for (part, name) in old_disk.partitions.iter_mut().zip(["esp", "etcd", "state"]) {
+                part.name = name.to_owned();
+            }
+            let outdated = OutdatedDisks {
+                attached: SystemVolume::ALL
+                    .map(|volume| (old_disk.clone(), volume))
+                    .into(),
+                missing: Vec::new(),
+            };
+            assert!(!is_wipe_pending(&volumes).await.unwrap());
+            rename_state_partition(current[marked].path(), PENDING_WIPE_NAME)
+                .await
+                .unwrap();
+            for step in plan_steps(&volumes, &outdated, &wipe, &[]) {
+                let has_secrets = count_secrets(&arrays) + count_secrets(&old) > 0;
+                let is_pending = is_wipe_pending(&volumes).await.unwrap();
+                assert!(
+                    is_pending || !has_secrets,
+                    "a power cut before {step:?} ends the wipe"
+                );
+                run_step(&step, false, &mut SkippedDisks::default())
+                    .await
+                    .unwrap();
+            }
+            assert!(!is_wipe_pending(&volumes).await.unwrap());
+            assert_eq!((count_secrets(&arrays), count_secrets(&old)), (0, 0));
+            assert_eq!(label(&arrays.parts()[1]), "state");
+            assert_eq!(
+                run("wipefs", &["--no-act", &old.parts()[0]]),
+                "",
+                "the outdated disk still boots"
+            );
         }
     }
 
@@ -146,12 +202,13 @@ mod real {
             tempfile::tempdir().unwrap(),
         );
         let mut not_wiped = SkippedDisks::default();
-        for step in [WipeStep::EraseExtra("/dev/gone".into()), WipeStep::Finish] {
-            run_step(system_disk.path(), &step, true, &mut not_wiped)
-                .await
-                .unwrap();
+        let partition = PathBuf::from(&system_disk.parts()[2]);
+        for step in [
+            WipeStep::EraseExtra("/dev/gone".into()),
+            WipeStep::Report(partition.clone()),
+        ] {
+            run_step(&step, true, &mut not_wiped).await.unwrap();
         }
-        let partition = find_state_partition(system_disk.path()).await.unwrap().node;
         let found = crate::provision::install::state::with_mounted_state(
             &partition,
             rustix::mount::MountFlags::empty(),

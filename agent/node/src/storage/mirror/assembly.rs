@@ -1,0 +1,99 @@
+//! Finds the disks of a mirror and starts its arrays.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use machine_plan::disks::Disk;
+use machine_plan::layout::SystemVolume;
+use machine_plan::mirror::MirrorId;
+use machine_plan::mirror::assembly::{
+    AssemblyPlan, has_all_expected_disks, record_from_attached_disks,
+};
+use machine_plan::mirror::record::MirrorRecord;
+use machine_plan::mirror::superblock::InspectedDisk;
+
+use super::record;
+use crate::boot;
+use crate::storage::{disks, raid};
+
+/// How long to wait for a disk before the arrays start without it. Disks behind RAID adapters
+/// appear late.
+const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The attached disks, and the firmware's record of the mirror that is to be started.
+pub(crate) struct FoundMirror {
+    pub disks: Vec<InspectedDisk>,
+    pub record: MirrorRecord,
+}
+
+impl FoundMirror {
+    /// Lists the disks now. `known` is any disk of the mirror, and comes first in the list.
+    pub async fn list(known: &Path) -> anyhow::Result<Self> {
+        let mut all = disks::list_disks_without_probing().await?;
+        let path = known.display().to_string();
+        let is_known = |disk: &Disk| disk.path == path || disk.other_paths.contains(&path);
+        all.sort_by_key(|disk| !is_known(disk));
+        let mirror = all
+            .first()
+            .filter(|disk| is_known(disk))
+            .and_then(MirrorId::from_disk)
+            .with_context(|| format!("cannot find the etcd and state partitions on {path}"))?;
+        let disks = inspect_disks(all, &mirror).await;
+        let mut record = record::load(&mirror);
+        if record.disks.is_empty() && has_all_expected_disks(&disks, &record) {
+            record = record_from_attached_disks(&disks, &record);
+        }
+        Ok(Self { disks, record })
+    }
+
+    /// Lists the disks once all that are expected have appeared, or the wait has timed out.
+    pub async fn wait_for_disks(known: &Path) -> anyhow::Result<Self> {
+        let (started, mut announced) = (Instant::now(), false);
+        loop {
+            let found = Self::list(known).await?;
+            if has_all_expected_disks(&found.disks, &found.record)
+                || started.elapsed() >= DISK_WAIT_TIMEOUT
+            {
+                return Ok(found);
+            }
+            if !std::mem::replace(&mut announced, true) {
+                let seconds = DISK_WAIT_TIMEOUT.as_secs();
+                boot::write_to_consoles(&format!(
+                    "machined: waiting up to {seconds} s for the second system disk"
+                ));
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Starts both arrays. The record is stored first, so that a disk that is left out is known to
+    /// be outdated before the first write.
+    pub async fn start_arrays(&self, plan: &AssemblyPlan) -> anyhow::Result<()> {
+        raid::stop_arrays().await?;
+        record::store(&plan.updated_record(&self.record));
+        for volume in SystemVolume::ALL {
+            let members = plan.members(volume).iter();
+            let members = members.filter_map(|disk| Some(volume.partition_on(disk)?.path.clone()));
+            raid::assemble(volume, &members.collect::<Vec<_>>()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the superblocks of the disks that belong to the mirror. Other disks are not opened.
+pub(super) async fn inspect_disks(all: Vec<Disk>, mirror: &MirrorId) -> Vec<InspectedDisk> {
+    let mut inspected = Vec::new();
+    for disk in all {
+        let mut superblocks = BTreeMap::new();
+        for volume in SystemVolume::ALL {
+            if let Some(partition) = volume.partition_on(&disk).filter(|_| mirror.owns(&disk)) {
+                let found = raid::read_superblock(&partition.path).await;
+                superblocks.extend(found.map(|superblock| (volume, superblock)));
+            }
+        }
+        inspected.push(InspectedDisk { disk, superblocks });
+    }
+    inspected
+}

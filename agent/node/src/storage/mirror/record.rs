@@ -1,0 +1,48 @@
+//! Stores the record of a mirror's current disks in an EFI variable.
+
+use machine_plan::mirror::MirrorId;
+use machine_plan::mirror::record::MirrorRecord;
+
+use super::{read_json, runtime_file};
+use crate::files;
+use crate::host::firmware;
+
+const RECORD_VARIABLE: &str = "MachinedMirror-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
+
+/// A copy for this boot, in case the firmware cannot store the variable.
+const RECORD_FILE: &str = "record.json";
+
+fn read_variable() -> Option<MirrorRecord> {
+    serde_json::from_slice(&firmware::read_variable(RECORD_VARIABLE)?).ok()
+}
+
+/// Returns this mirror's record, which is empty if the firmware has lost it or has another mirror's.
+pub(super) fn load(mirror: &MirrorId) -> MirrorRecord {
+    let stored = read_json(&runtime_file(RECORD_FILE)).or_else(read_variable);
+    let own = stored.filter(|record| record.mirror == *mirror);
+    own.unwrap_or_else(|| MirrorRecord::empty(mirror.clone()))
+}
+
+/// Returns the record with which the arrays were started in this boot.
+pub(super) fn load_running() -> Option<MirrorRecord> {
+    read_json(&runtime_file(RECORD_FILE))
+}
+
+/// Stores the record. A failure is only logged: the machine must run on firmware that stores no
+/// variables, although it then cannot recognise an outdated disk that boots alone.
+pub(super) fn store(record: &MirrorRecord) {
+    let write = || {
+        let text = serde_json::to_string(record)?;
+        // The installer has no runtime directory for a mirror, and must not create one.
+        if runtime_file("").is_dir() {
+            files::write_per_boot_note(&runtime_file(RECORD_FILE), &text)?;
+        }
+        if firmware::has_variables() && read_variable().as_ref() != Some(record) {
+            firmware::write_variable(RECORD_VARIABLE, text.as_bytes())?;
+        }
+        anyhow::Ok(())
+    };
+    if let Err(error) = write() {
+        tracing::warn!("cannot record which system disks have the current data: {error:#}");
+    }
+}

@@ -1,0 +1,44 @@
+//! Tests the parser on superblocks that Linux wrote during the `long_mirror` end-to-end test.
+
+use super::*;
+
+fn recorded_bytes(name: &str) -> Vec<u8> {
+    let mut lines = include_str!("recorded-superblocks.txt").lines();
+    let text = lines.find_map(|line| line.strip_prefix(name)).unwrap();
+    data_encoding::BASE64
+        .decode(text.trim().as_bytes())
+        .unwrap()
+}
+
+fn recorded(name: &str) -> MdSuperblock {
+    MdSuperblock::parse(&recorded_bytes(name)).unwrap()
+}
+
+#[test]
+fn recorded_superblocks_tell_synced_outdated_and_diverged_disks_apart() {
+    let (first, second) = (recorded("in-sync/first"), recorded("in-sync/second"));
+    assert_eq!(first.array_uuid, "6adbbc33561942b8a029837b3e4bc843");
+    assert!(first.is_in_sync_with(&second) && !first.ran_alone());
+
+    let (outdated, current) = (
+        recorded("outdated/second"),
+        recorded("both-ran-alone/first"),
+    );
+    assert!(outdated.is_complete() && !outdated.ran_alone());
+    assert!(current.ran_alone() && current.events > outdated.events);
+    assert!(!current.is_in_sync_with(&outdated));
+
+    let diverged = recorded("both-ran-alone/second");
+    assert!(diverged.ran_alone() && !diverged.is_in_sync_with(&current));
+}
+
+#[test]
+fn damaged_or_truncated_superblock_is_not_a_member() {
+    let bytes = recorded_bytes("in-sync/first");
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 0x40;
+        assert_eq!(MdSuperblock::parse(&damaged), None, "byte {at}");
+        assert_eq!(MdSuperblock::parse(&bytes[..at]), None, "length {at}");
+    }
+}
