@@ -15,6 +15,13 @@ groups:
     annotations:
       summary: "{{ $labels.machine }}: {{ $labels.condition }} {{ $labels.object }}."
       runbook: "Run machinectl health -n {{ $labels.machine }} for the cause and the next step."
+  - alert: MachineRaidDegraded
+    expr: min by (machine) (machined_raid_disks_in_sync) < 2
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "The mirrored system disk of {{ $labels.machine }} is degraded. The machine would not survive the loss of its other disk."
+      runbook: "Run machinectl raid status -n {{ $labels.machine }}. Replace the failed disk, or wait for the rebuild to finish."
   - alert: MachineNotSettled
     expr: machined_settled == 0
     for: 30m

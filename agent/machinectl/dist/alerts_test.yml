@@ -29,6 +29,20 @@ tests:
         runbook: "Run machinectl health -n cp1 for the cause and the next step."
 - interval: 1m
   input_series:
+  - {series: 'machined_raid_disks_in_sync{machine="cp1",array="etcd"}', values: '2x20'}
+  - {series: 'machined_raid_disks_in_sync{machine="cp1",array="state"}', values: '2 1x20'}
+  - {series: 'machined_raid_disks_in_sync{machine="cp2",array="state"}', values: '2x20'}
+  alert_rule_test:
+  - {eval_time: 4m, alertname: MachineRaidDegraded, exp_alerts: []}
+  - eval_time: 7m
+    alertname: MachineRaidDegraded
+    exp_alerts:
+    - exp_labels: {severity: critical, machine: cp1}
+      exp_annotations:
+        summary: "The mirrored system disk of cp1 is degraded. The machine would not survive the loss of its other disk."
+        runbook: "Run machinectl raid status -n cp1. Replace the failed disk, or wait for the rebuild to finish."
+- interval: 1m
+  input_series:
   - {series: 'machined_settled{machine="cp1"}', values: '0x40'}
   alert_rule_test:
   - {eval_time: 20m, alertname: MachineNotSettled, exp_alerts: []}

@@ -17,6 +17,7 @@ mod import;
 mod install;
 mod logs;
 mod power;
+mod raid;
 mod reset;
 mod rollout;
 mod rotate;
@@ -37,6 +38,7 @@ pub use import::{ImportCommand, ImportKubeadmArgs, ImportTalosArgs, MachineRole}
 pub use install::{CreateInstallerImageArgs, InstallArgs};
 pub use logs::{EventsArgs, LogsArgs};
 pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
+pub use raid::{RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
 pub use reset::{ResetArgs, WipeTarget};
 pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
 pub use rotate::{RotateCommand, RotateEncryptionKeyArgs};
@@ -260,6 +262,9 @@ pub enum Command {
     /// Upgrade a whole cluster unattended, and monitor or control that rollout.
     #[command(subcommand)]
     Rollout(RolloutCommand),
+    /// Show the state of mirrored system disks, or replace a failed disk.
+    #[command(subcommand)]
+    Raid(RaidCommand),
     /// Remove machines from their cluster and wipe them. They then wait for a new config.
     ///
     /// The command first lists the data that will be lost, and runs preflight checks on all machines. Machines are reset one at a time.

@@ -14,6 +14,7 @@ use machine_pki::CertificateFacts;
 use machined_proto::MESSAGE_LIMIT;
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
+use machined_proto::v1::raid_service_client::RaidServiceClient;
 use machined_proto::v1::rollout_service_client::RolloutServiceClient;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -205,6 +206,11 @@ impl ApiConnection {
     /// Returns a gRPC client for the cluster's rollout service.
     pub fn rollout_client(&self) -> RolloutServiceClient<Channel> {
         RolloutServiceClient::new(self.channel.clone())
+    }
+
+    /// Returns a gRPC client for the RAID service.
+    pub fn raid_client(&self) -> RaidServiceClient<Channel> {
+        RaidServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the enrolment service, which a machine without a config serves.

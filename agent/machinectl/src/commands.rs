@@ -19,6 +19,7 @@ mod logs;
 mod media;
 mod plan;
 mod power;
+mod raid;
 mod render;
 mod reset;
 mod rollout;
@@ -78,6 +79,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Upgrade(args) => upgrade::run(common, args).await,
         Command::Rollback(args) => upgrade::rollback::run(common, args).await,
         Command::Rollout(command) => Box::pin(rollout::run(common, command)).await,
+        Command::Raid(command) => raid::run(common, command).await,
         Command::Reset(args) => reset::run(common, args).await,
         Command::Cancel { order } => {
             power::cancel_pending_operation(common, order.unwrap_or_default()).await

@@ -25,6 +25,11 @@ impl ConfigDocument {
     pub fn hostname(&self) -> String {
         self.bundle.config.hostname().to_string()
     }
+
+    /// Whether the config has `machine.install.mirror`.
+    pub fn has_mirror(&self) -> bool {
+        self.bundle.config.mirror_disk_selector().is_some()
+    }
 }
 
 /// The content of a valid input file: a machine config, cluster secrets, or a seed's network

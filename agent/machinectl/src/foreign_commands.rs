@@ -17,7 +17,7 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["certs", "renew"], "certificates are renewed automatically; use machinectl rotate to replace keys"),
     (&["convert", "migrate"], "machinectl import"),
     (&["delete", "drain", "cordon", "uncordon"], "manage nodes with kubectl; machinectl reboot and shutdown drain the node automatically"),
-    (&["disks", "disk"], "machinectl install -n NODE lists the disks of a machine that booted from an installer image"),
+    (&["disks", "disk"], "machinectl install -n NODE lists the disks of a machine that booted from an installer image, and machinectl raid status the mirrored system disks"),
     (&["edit", "patch"], "use machinectl gen config --patch FILE, or edit the machine's config file; then run machinectl apply-config"),
     (&["get", "describe", "show", "info", "conformance"], "use machinectl status, or machinectl health to list all problems"),
     (&["image"], "machinectl images"),

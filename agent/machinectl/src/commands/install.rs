@@ -176,7 +176,18 @@ async fn install_machine(
         {
             if let Some(new_plan) = answer.plan {
                 if !new_plan.device.is_empty() && !args.dry_run {
-                    progress.print_if_changed("disk", &describe_target_disk(&new_plan));
+                    progress.print_if_changed(
+                        "disk",
+                        &describe_target_disk(&new_plan, &new_plan.device),
+                    );
+                    if !new_plan.mirror_device.is_empty() {
+                        let mirror = describe_target_disk(&new_plan, &new_plan.mirror_device);
+                        progress.print_if_changed("mirror", &mirror);
+                    } else if document.is_some_and(ConfigDocument::has_mirror)
+                        && !new_plan.disks.is_empty()
+                    {
+                        progress.print_if_changed("mirror", "warning: no other disk matches machine.install.mirror, so the mirror starts degraded");
+                    }
                 }
                 plan = new_plan;
             } else if !answer.step.is_empty() {
@@ -257,8 +268,8 @@ fn parse_disk_selector(text: &str) -> Result<DiskSelector, Failure> {
     Ok(disk)
 }
 
-fn describe_target_disk(plan: &InstallPlan) -> String {
-    let disk = plan.disks.iter().find(|disk| disk.device == plan.device);
+fn describe_target_disk(plan: &InstallPlan, device: &str) -> String {
+    let disk = plan.disks.iter().find(|disk| disk.device == device);
     disk.map_or_else(
         || {
             format!(
@@ -301,6 +312,8 @@ fn print_outcomes(
                 done.plan.disks.iter().map(move |disk| {
                     let marker = if disk.device == done.plan.device {
                         "install target"
+                    } else if disk.device == done.plan.mirror_device {
+                        "mirror"
                     } else {
                         ""
                     };
@@ -337,6 +350,7 @@ fn outcome_to_json(done: &InstallOutcome) -> Value {
     });
     json!({
         "device": done.plan.device,
+        "mirrorDevice": done.plan.mirror_device,
         "disks": disks.collect::<Value>(),
         "result": done.result,
     })

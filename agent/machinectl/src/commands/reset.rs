@@ -156,6 +156,13 @@ fn format_lost_and_kept(previews: &[MachineOutcome<ResetResponse>]) -> String {
     name::insert_program_name_and_context(text)
 }
 
+/// Prompts the user to confirm a destructive change by typing `expected`.
+pub(super) fn user_types(expected: &str) -> bool {
+    crate::tell!("This cannot be undone. To continue, type {expected}");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).is_ok() && line.trim() == expected
+}
+
 fn confirm(targets: &[Target]) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(
@@ -168,10 +175,7 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
         .map(Target::label)
         .collect::<Vec<_>>()
         .join(",");
-    crate::tell!("This cannot be undone. To continue, type {names}");
-    let mut line = String::new();
-    let read = std::io::stdin().read_line(&mut line);
-    if read.is_ok() && line.trim() == names {
+    if user_types(&names) {
         Ok(())
     } else {
         Err(Failure::failed(
