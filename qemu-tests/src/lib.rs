@@ -1,6 +1,7 @@
 //! Support library for the end-to-end tests. It provides QEMU VMs that boot real images and, in
 //! `netns`, machines built from Linux namespaces. It uses only the binaries of the code under test.
 
+mod bays;
 mod command;
 pub mod conformance;
 mod deadline;
@@ -24,6 +25,7 @@ mod tpm;
 mod vm;
 mod web;
 
+pub use bays::{DiskBays, NvmeDisk};
 pub use command::{
     CleanupCommand, CommandOutput, apply, gen_config, gen_config_to_boot, gen_enrolment, kubectl,
     machinectl, machinectl_fails, run, run_quietly,

@@ -6,6 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+use crate::bays::{self, NvmeDisk};
+
 /// The firmware, from Debian's `ovmf`.
 const FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
@@ -26,6 +28,8 @@ pub struct Server {
     pub instruction_clock: bool,
     /// Whether the server has no TPM. By default it has a software TPM.
     pub without_tpm: bool,
+    /// Two hot-swap bays and their disks, which replace the machine's own system disk.
+    pub bays: Option<[Option<NvmeDisk>; 2]>,
     /// A second NVMe disk, whose serial number is `data`.
     pub data: Option<PathBuf>,
     /// Whether the firmware boots from the network if the system disk is not bootable. The boot
@@ -77,6 +81,7 @@ impl Server {
         let large = format!("{disk},logical_block_size=4096,physical_block_size=4096");
         let disk = if self.large_sectors { &large } else { disk };
         let devices: &[&str] = match (self.virtio, self.network_boot) {
+            _ if self.bays.is_some() => &["e1000e,netdev=net"],
             (true, _) => &[
                 "virtio-scsi-pci",
                 "scsi-hd,drive=disk,bootindex=1",
@@ -87,6 +92,7 @@ impl Server {
         };
         let args = devices.iter().flat_map(|device| ["-device", device]);
         let mut args: Vec<String> = args.map(str::to_owned).collect();
+        args.extend(self.bays.iter().flat_map(bays::arguments));
         if let Some(stick) = &self.usb_stick {
             // An ISO is a raw file, not qcow2, and must not be modified.
             let raw_options = if stick.extension().is_some_and(|kind| kind == "iso") {

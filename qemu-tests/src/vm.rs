@@ -1,7 +1,7 @@
 //! QEMU test machines. Each has a copy-on-write disk on top of the image, and user networking that
 //! reaches only this host's loopback. Dropping a machine cuts its power.
 
-use std::io::{Cursor, Read};
+use std::io::{Cursor, Read, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -404,7 +404,7 @@ impl Machine {
                 .arg(format!("type=11,path={}", file.display()));
         }
         command
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit());
         let mut child = command.spawn().context("start qemu-system-x86_64")?;
@@ -431,6 +431,12 @@ impl Machine {
             text,
             &Deadline::new(seconds, format!("{text:?} on the console")),
         )
+    }
+
+    /// Types a line on the serial console.
+    pub fn type_line(&mut self, line: &str) -> anyhow::Result<()> {
+        let console = self.child.stdin.as_mut().context("no serial console")?;
+        Ok(write!(console, "{line}\r")?)
     }
 
     /// Runs a command as root through the machine's shell, and returns its output.
