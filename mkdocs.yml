@@ -61,6 +61,7 @@ nav:
           - operations/firewall.md
           - operations/registries.md
           - operations/disks.md
+          - operations/raid.md
           - operations/endpoint.md
           - operations/addons.md
       - Upgrade:
@@ -78,6 +79,7 @@ nav:
           - operations/reboot.md
           - operations/add-worker.md
           - operations/replace-control-plane.md
+          - operations/replace-disk.md
           - operations/joining.md
           - operations/reset.md
       - etcd:
