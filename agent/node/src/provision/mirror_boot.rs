@@ -77,7 +77,9 @@ async fn choose_disks(booted: &Path) -> anyhow::Result<(FoundMirror, AssemblyPla
         if prompted.is_none_or(|at| at.elapsed() >= PROMPT_REPEAT_INTERVAL) {
             boot::write_to_consoles(&format!(
                 "machined: {refusal}\n\
-                 machined: attach the current disk, and the boot continues. If its data is lost for good, type: {CONFIRMATION}"
+                 machined: attach the current disk, and the boot continues\n\
+                 machined: if that disk is lost and the cluster still has etcd quorum, reinstall this machine\n\
+                 machined: only if this disk has the cluster's last etcd data, type: {CONFIRMATION}"
             ));
             prompted = Some(Instant::now());
         }

@@ -171,12 +171,15 @@ impl fmt::Display for Action {
                         "an etcd data directory that was set aside earlier"
                     }
                 };
-                write!(f, "restore {object} from {from} ({order})")
+                write!(f, "restore {object} from {from} (operation {order})")
             }
             Self::PlaceEtcd { order } => {
-                write!(f, "replace {object} with the restored data ({order})")
+                write!(
+                    f,
+                    "replace {object} with the restored data (operation {order})"
+                )
             }
-            Self::SetEtcdAside { order } => write!(f, "set {object} aside ({order})"),
+            Self::SetEtcdAside { order } => write!(f, "set {object} aside (operation {order})"),
             Self::FinishEtcdOrder { .. } | Self::FinishBootstrap => write!(f, "finish {object}"),
             Self::ReleaseVirtualIp { .. } => write!(f, "release the virtual IP ({object})"),
             Self::EvictPods { left: None, .. } => write!(f, "drain the node ({object})"),
@@ -204,7 +207,10 @@ impl fmt::Display for Action {
             Self::GoDown { .. } => write!(f, "reboot or power off the machine ({object})"),
             Self::CallOff { why, .. } => write!(f, "cancel {object}: {why}"),
             Self::RecordSettings { .. } => {
-                write!(f, "record which {object} work for each component")
+                write!(
+                    f,
+                    "record which {object} each component ran with or crashed with"
+                )
             }
             Self::PinVersions { .. } => write!(f, "store the Kubernetes and etcd {object}"),
         }

@@ -13,8 +13,8 @@ use crate::snapshot::SnapshotMinorVersions;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PinnedVersions {
-    /// The Kubernetes minor version with which the machine first was in a cluster. Configs may keep
-    /// specifying it after an upgrade.
+    /// The Kubernetes minor version that the machine ran when it first joined a cluster. Configs may
+    /// keep specifying it after an upgrade.
     began: Option<u16>,
     etcd: Option<u16>,
     api_server: Option<u16>,

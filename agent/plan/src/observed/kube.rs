@@ -92,7 +92,7 @@ pub struct ObservedNode {
     /// Whether the node's CoreDNS responds. Probed only while the node has the
     /// [`crate::render::DNS_NOT_READY_TAINT`] taint.
     pub dns: Probe<()>,
-    /// Whether this machine's agent cordoned the node in order to go down.
+    /// Whether this machine's agent cordoned the node before a reboot or shutdown.
     pub cordoned_here: bool,
     /// When the node was registered, in Unix seconds; 0 if unknown.
     pub registered: i64,

@@ -144,7 +144,7 @@ pub const DAEMON_SET_SURGE: VersionGate = since(22);
 pub const MASTER_LABEL: VersionGate = until(24);
 /// Control plane nodes have the taint `node-role.kubernetes.io/master`.
 pub const MASTER_TAINT: VersionGate = until(25);
-/// Pods that must run on control planes tolerate the `node-role.kubernetes.io/master` taint.
+/// Before 1.26, pods that must run on control planes tolerate the `node-role.kubernetes.io/master` taint.
 pub const MASTER_TOLERATION: VersionGate = until(26);
 /// Control plane nodes have the taint `node-role.kubernetes.io/control-plane`.
 pub const CONTROL_PLANE_TAINT: VersionGate = since(24);

@@ -289,7 +289,7 @@ fn nftables_accepts_the_rules_of_every_golden_config() {
 }
 
 #[test]
-fn released_virtual_ip_refuses_new_api_connections_until_timeout() {
+fn virtual_ip_being_released_drops_new_api_connections_until_the_block_expires() {
     let lab = lab();
     let shared = "  virtualIP: {address: 10.9.0.1}\n";
     lab.node.load(&rules("controlplane", "", shared)).unwrap();

@@ -157,12 +157,12 @@ fn recovery_stops_components_then_restores_swaps_data_and_restarts_etcd() {
     state.orders.etcd_runs = Probe::Absent;
     assert_eq!(
         describe_plan(&state),
-        "restore etcd member own from a snapshot (recover-7)"
+        "restore etcd member own from a snapshot (operation recover-7)"
     );
     apply_plan(&mut state);
     assert_eq!(
         describe_plan(&state),
-        "replace etcd's data with the restored data (recover-7), finish recover-7"
+        "replace etcd's data with the restored data (operation recover-7), finish recover-7"
     );
     // The agent was interrupted between the two actions.
     let mut interrupted = state.clone();
@@ -206,7 +206,7 @@ fn leave_needs_quorum_and_lock_then_removes_member_sets_data_aside_and_stays_out
     gone.orders.bootstrap_ordered = true;
     assert_eq!(
         describe_plan(&gone),
-        "set etcd's data aside (leave-7), finish leave-7"
+        "set etcd's data aside (operation leave-7), finish leave-7"
     );
     let mut unreachable = gone;
     unreachable.orders.bootstrap_ordered = false;
@@ -293,7 +293,7 @@ fn leave_needs_quorum_and_lock_then_removes_member_sets_data_aside_and_stays_out
     apply_plan(&mut state);
     assert_eq!(
         describe_plan(&state),
-        "set etcd's data aside (leave-7), finish leave-7"
+        "set etcd's data aside (operation leave-7), finish leave-7"
     );
     apply_plan(&mut state);
     assert_eq!(
@@ -314,7 +314,7 @@ fn machine_rejoins_as_a_learner_after_discarding_its_data() {
     }
     // A machine that bootstrapped the cluster but went down before recording that must not
     // bootstrap a second cluster.
-    let aside = "set etcd's data aside (discard-7), finish discard-7";
+    let aside = "set etcd's data aside (operation discard-7), finish discard-7";
     assert_eq!(describe_plan(&state), aside);
     state.orders.bootstrap_ordered = true;
     assert_eq!(
