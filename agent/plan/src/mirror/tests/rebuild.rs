@@ -162,6 +162,7 @@ fn serial_in_the_config_erases_no_data_and_no_command_erases_another_machines_di
 #[test]
 fn former_member_rejoins_once_per_boot_unless_it_failed_while_attached() {
     let mut observed = degraded(&[member("b", 1, 7, &[0, 1]), empty("c")]);
+    observed.uptime = Duration::from_secs(1000);
     assert_eq!(planned(&observed, None), "rejoin b");
     observed.history.record_failure(&own_disk("b"));
     observed
