@@ -321,6 +321,8 @@ fn disks_that_both_ran_alone_are_not_merged_without_a_command() -> anyhow::Resul
     rig.bays()?.insert(1, first)?;
     rig.wait_for_disk(&machine, first, "diverged")?;
     print_superblocks(&mut machine, "both ran alone")?;
+    // Conditions are updated by the next reconcile pass, which is later than `raid status`.
+    machine.console("raid-degraded first", 300)?;
     rig.refused(&machine, &["health"], "was used without the current disk")?;
     rig.refused(
         &machine,

@@ -26,7 +26,8 @@ const ETCD_START_FILES: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD
 #[derive(Default, PartialEq)]
 struct PolledState {
     full_file_systems: BTreeSet<String>,
-    is_mirror_degraded: bool,
+    /// The message of the `raid-degraded` condition, which changes once the failed disk is identified.
+    mirror_problem: Option<String>,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
     /// The routes to other nodes' pods. The kernel drops them when an interface loses its last
@@ -60,7 +61,7 @@ async fn read(before: &PolledState) -> PolledState {
             low_space.map(|_| mount_point)
         });
     let full = full.collect();
-    let is_mirror_degraded = mirror::degraded_condition().is_some();
+    let mirror_problem = mirror::degraded_condition().map(|condition| condition.message);
     let addresses = interfaces::host_addresses().into_iter().collect();
     let nameservers = interfaces::upstream_dns_servers();
     let routes = routes::observe_pod_routes()
@@ -72,7 +73,7 @@ async fn read(before: &PolledState) -> PolledState {
     if !ETCD_START_FILES.iter().any(|path| Path::new(path).exists()) {
         return PolledState {
             full_file_systems: full,
-            is_mirror_degraded,
+            mirror_problem,
             addresses,
             nameservers,
             routes,
@@ -89,7 +90,7 @@ async fn read(before: &PolledState) -> PolledState {
     }
     PolledState {
         full_file_systems: full,
-        is_mirror_degraded,
+        mirror_problem,
         addresses,
         nameservers,
         routes,
