@@ -34,8 +34,7 @@ impl Action {
             | Self::DrainNode { name }
             | Self::UncordonNode { name } => format!("node {name}"),
             Self::SetRoutes { add, remove } => {
-                let nodes = pluralize(add.len().max(remove.len()), "node");
-                format!("routes to the pods of {nodes}")
+                format!("routes to {} nodes' pods", add.len().max(remove.len()))
             }
             Self::ApproveServing { name, .. } | Self::TellServing { name, .. } => {
                 format!("certificate request {}", sanitize_for_display(name))
@@ -51,9 +50,9 @@ impl Action {
             | Self::UpdateMember { id, name, .. } => {
                 format!("etcd member {name} ({id})")
             }
-            // Clients filter events by this value, so it must not change.
+            // Clients filter events by these names, so they must not change.
             Self::AcquireLock { .. } | Self::ReleaseLock { .. } => "the turn".to_owned(),
-            Self::BackUpEtcd { .. } => "etcd backup".to_owned(),
+            Self::BackUpEtcd { .. } => "a copy of etcd's data".to_owned(),
             Self::DisarmAlarm { id, alarm, .. } => format!("alarm {alarm} of {id}"),
             Self::RestoreEtcd { name, .. } => format!("etcd member {name}"),
             Self::PlaceEtcd { .. } | Self::SetEtcdAside { .. } => "etcd's data".to_owned(),
@@ -63,7 +62,7 @@ impl Action {
             | Self::StopPods { order, .. }
             | Self::GoDown { order }
             | Self::CallOff { order, .. } => order.clone(),
-            Self::FinishBootstrap => "cluster bootstrap".to_owned(),
+            Self::FinishBootstrap => "bootstrap order".to_owned(),
             Self::RecordSettings { .. } => "extra settings".to_owned(),
             Self::PinVersions { .. } => "minor versions".to_owned(),
         }
@@ -97,7 +96,10 @@ impl fmt::Display for Action {
             }
             Self::UntaintNode { key, .. } => write!(f, "remove taint {key} from {object}"),
             Self::AssignPodCidrs { .. } => write!(f, "assign pod subnets to {object}"),
-            Self::SetRoutes { .. } => write!(f, "set {object}"),
+            Self::SetRoutes { add, remove } => {
+                let nodes = pluralize(add.len().max(remove.len()), "node");
+                write!(f, "set routes to the pods of {nodes}")
+            }
             Self::DrainNode { .. } => write!(f, "drain {object}"),
             Self::UncordonNode { .. } => write!(f, "uncordon {object}"),
             Self::ApproveServing { node, .. } => {
@@ -180,7 +182,8 @@ impl fmt::Display for Action {
                 )
             }
             Self::SetEtcdAside { order } => write!(f, "set {object} aside (operation {order})"),
-            Self::FinishEtcdOrder { .. } | Self::FinishBootstrap => write!(f, "finish {object}"),
+            Self::FinishEtcdOrder { .. } => write!(f, "finish {object}"),
+            Self::FinishBootstrap => write!(f, "finish cluster bootstrap"),
             Self::ReleaseVirtualIp { .. } => write!(f, "release the virtual IP ({object})"),
             Self::EvictPods { left: None, .. } => write!(f, "drain the node ({object})"),
             Self::EvictPods {
