@@ -43,7 +43,7 @@ impl DiskLayout {
     }
 }
 
-/// One of the two writable file systems on the system disks.
+/// A writable file system on the system disks: etcd (`/var/lib/etcd`) or state (`/var`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SystemVolume {

@@ -112,7 +112,7 @@ pub async fn serve_enrolment(
     })
 }
 
-/// Where an accepted first config is.
+/// The storage location of a first config that the machine has accepted.
 #[derive(Debug, Clone, Copy)]
 enum AcceptedConfig {
     /// The config is in the ledger, with this generation number.

@@ -7,7 +7,7 @@ use super::superblock::{InspectedDisk, MdSuperblock};
 use crate::disks::Disk;
 use crate::layout::SystemVolume;
 
-/// How often a machine that booted an outdated disk reboots into the current disk. Without a
+/// The maximum number of reboots from an outdated disk into the current disk. Without a
 /// limit, firmware that ignores `BootNext` would reboot forever.
 pub const MAX_BOOT_REDIRECTS: u8 = 3;
 

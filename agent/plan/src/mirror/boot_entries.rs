@@ -7,7 +7,7 @@
 
 use crate::boot_entries::{BootEntry, BootEntryStatus};
 
-/// One change to the boot entries of a disk.
+/// The addition, renaming or removal of a boot entry on a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootEntryChange {
     Add(BootEntry),

@@ -16,7 +16,7 @@ pub enum MemberState {
     Detached,
 }
 
-/// One partition of a running array.
+/// A partition that is a member of a running RAID1 array.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArrayMember {
     /// The partition's device path.

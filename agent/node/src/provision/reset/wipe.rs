@@ -197,7 +197,8 @@ fn plan_steps(
         .iter()
         .filter(|(_, volume)| is_wiped(*volume))
     {
-        // Without its RAID superblock, the disk would boot as a single disk that has no state.
+        // Make the disk unbootable. After the wipe it has no RAID superblock, so the initrd would
+        // treat it as a machine with one system disk and an unreadable state partition.
         let esp = disk
             .partition(ESP_NAME)
             .filter(|_| *volume == SystemVolume::State);

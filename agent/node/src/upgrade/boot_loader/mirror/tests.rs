@@ -34,7 +34,7 @@ fn count_boot(root: &Path) -> anyhow::Result<Option<BootEntry>> {
     Ok(Some(counted))
 }
 
-/// One boot from `own`: the boot partitions are made equal, and a pending trial is concluded.
+/// Simulates a boot from `own`: synchronises the boot partitions, and finishes a pending trial boot.
 fn boot(own: &Path, other: &Path, new_version_works: bool) -> anyhow::Result<()> {
     let counted = count_boot(own)?;
     adopt_trial_results(own, other)?;
