@@ -9,7 +9,7 @@ impl MachineConfig {
     /// `other` is `None`. The component's remaining settings, such as certificate SANs and node
     /// labels, are unchanged.
     #[must_use]
-    pub fn with_component_extras_from(
+    pub fn with_component_extra_settings_from(
         mut self,
         component: ComponentKind,
         other: Option<&Self>,
@@ -80,7 +80,7 @@ mod tests {
         };
         let takes_flags = |program: &ComponentKind| *program != ComponentKind::Containerd;
         for program in ComponentKind::ALL.into_iter().filter(takes_flags) {
-            let mixed = with("2").with_component_extras_from(program, Some(&with("9")));
+            let mixed = with("2").with_component_extra_settings_from(program, Some(&with("9")));
             let args = |config: &MachineConfig, of| {
                 let mut config = config.clone();
                 let component = config.component_mut(of).map(std::mem::take);
@@ -94,7 +94,7 @@ mod tests {
                     "arguments of {of} after replacing those of {program}"
                 );
             }
-            let bare = with("2").with_component_extras_from(program, None);
+            let bare = with("2").with_component_extra_settings_from(program, None);
             assert_eq!(args(&bare, program), []);
             assert_eq!(bare.api_server.cert_sans, own.api_server.cert_sans);
             assert_eq!(bare.kubelet.labels, own.kubelet.labels);

@@ -102,7 +102,7 @@ const VALUE_EQUIVALENTS: &[(&str, &str)] = &[
 
 /// Returns the value in `allowed` that corresponds to another tool's value, such as `controlplane`
 /// for `master`.
-pub(crate) fn equivalent_value<'w>(
+pub(crate) fn translate_other_tools_enum_value<'w>(
     text: &str,
     allowed: impl Iterator<Item = &'w str>,
 ) -> Option<&'w str> {

@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use machine_pki::{PkiError, Secret, inspect_certificate};
 
-use crate::problem::Problems;
+use crate::problem::ConfigValidationErrors;
 use crate::secrets::ClusterSecrets;
 use crate::types::Role;
 use config::render_machine_config_yaml;
@@ -21,7 +21,7 @@ pub use encryption::{KeyRotationStep, replace_encryption_keys_in_yaml};
 pub use patch::ConfigPatch;
 use secrets::{
     control_plane_secrets, etcd_machine_secrets, issue_worker_identity,
-    machine_ca_if_secrets_complete, worker_secrets,
+    require_complete_secrets_and_load_ca, worker_secrets,
 };
 pub use secrets::{
     generate_secrets_with_external_etcd, generate_secrets_yaml, render_secrets_yaml,
@@ -29,7 +29,7 @@ pub use secrets::{
 
 /// The input for generating a cluster's configs. A field that is `None` keeps the config's default.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct ClusterDescription {
+pub struct ClusterGenerationInput {
     pub name: String,
     /// The Kubernetes API endpoint, as `host:port`.
     pub endpoint: String,
@@ -37,7 +37,7 @@ pub struct ClusterDescription {
     /// [`KubernetesVersion::NEWEST`](crate::KubernetesVersion::NEWEST).
     pub kubernetes_version: String,
     /// The machines for which to generate configs.
-    pub nodes: Vec<NodeDescription>,
+    pub nodes: Vec<NodeHostnameAndRole>,
     /// Extra SANs for the certificates of the API servers and of the machine API.
     pub cert_sans: Vec<String>,
     /// The range of pod addresses, comma-separated for dual stack.
@@ -75,7 +75,7 @@ pub struct ClusterDescription {
 
 /// A machine for which to generate a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeDescription {
+pub struct NodeHostnameAndRole {
     pub hostname: String,
     pub role: Role,
 }
@@ -114,14 +114,14 @@ pub enum GenerateError {
     InvalidConfig {
         hostname: String,
         /// The validation problems, with their paths in the generated config.
-        problems: Problems,
+        problems: ConfigValidationErrors,
     },
     /// A patch or the base config cannot be parsed.
     #[error("{name}:\n{problems}")]
     InvalidPatch {
         /// The name of the patch or config, for the error message.
         name: String,
-        problems: Problems,
+        problems: ConfigValidationErrors,
     },
     /// The secrets lack a required key, for example because they are a worker's subset.
     #[error("cannot generate configs: the cluster secrets are incomplete: {missing} is missing")]
@@ -138,12 +138,12 @@ pub enum GenerateError {
 ///
 /// Fails if the description results in an invalid config.
 pub fn generate_node_documents(
-    cluster: &ClusterDescription,
+    cluster: &ClusterGenerationInput,
     secrets: &ClusterSecrets,
     now: SystemTime,
 ) -> Result<Vec<NodeConfigAndSecrets>, GenerateError> {
     let id = &cluster_id_from_machine_ca(secrets)?;
-    let machine_ca = machine_ca_if_secrets_complete(secrets)?;
+    let machine_ca = require_complete_secrets_and_load_ca(secrets)?;
     let control_plane_text = render_secrets_yaml(&control_plane_secrets(
         secrets,
         !cluster.etcd_endpoints.is_empty(),
@@ -204,7 +204,7 @@ pub fn generate_node_documents(
 
 /// Returns the machine API's SANs from the patched config, or from the cluster description if that
 /// config is invalid.
-fn effective_sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
+fn effective_sans(config: &str, cluster: &ClusterGenerationInput) -> Vec<String> {
     let read = crate::parse_and_validate(config.as_bytes());
     let from_config = read.map(|bundle| {
         bundle
@@ -238,7 +238,7 @@ pub fn attach_secrets_for_role(
     secrets: &ClusterSecrets,
     now: SystemTime,
 ) -> Result<NodeConfigAndSecrets, GenerateError> {
-    let machine_ca = machine_ca_if_secrets_complete(secrets)?;
+    let machine_ca = require_complete_secrets_and_load_ca(secrets)?;
     let invalid_config = |hostname: &str| {
         let hostname = hostname.to_owned();
         move |problems| GenerateError::InvalidConfig { hostname, problems }

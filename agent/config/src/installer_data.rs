@@ -156,9 +156,9 @@ fn is_same_id(left: &str, right: &str) -> bool {
 /// contains secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallerDataError {
-    #[error("the embedded data has an unsupported format version")]
+    #[error("the embedded JSON settings have an unsupported format version")]
     UnsupportedFormat,
-    #[error("the embedded data is corrupt at {line}:{column}")]
+    #[error("the embedded JSON settings are corrupt at line {line}, column {column}")]
     Corrupt { line: usize, column: usize },
     #[error("cannot choose a config: several configs on the installer image match this machine")]
     AmbiguousConfig,
@@ -270,7 +270,8 @@ mod tests {
                 .unwrap_err()
                 .to_string();
             assert!(
-                error.starts_with("the embedded data is corrupt") && !error.contains("secret"),
+                error.starts_with("the embedded JSON settings are corrupt")
+                    && !error.contains("secret"),
                 "{error}"
             );
         }

@@ -52,7 +52,7 @@ pub use encoding::decode_to_utf8;
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
 pub use minor_upgrade::minor_upgrade_problems;
-pub use problem::{Problem, Problems, ValueError};
+pub use problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 pub use read::{
     MAX_CONFIG_SIZE, has_only_secrets, parse_and_validate, parse_secrets_file, parse_stored_config,
 };
@@ -64,13 +64,14 @@ pub use rules::{
 pub use schema::json_schema;
 pub use scrubber::SecretScrubber;
 pub use secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION,
-    RegistryCredentials, ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
+    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials,
+    MACHINE_CERT_ORGANIZATION, RegistryCredentials, ServiceAccountKeyPair, UserCredentials,
+    WorkerCertAndKey,
 };
 pub use seed_network::{is_cloud_init_network_config, parse_cloud_init_network_config};
 pub use types::{
-    Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentKind, ComponentSettings,
-    ComponentSource, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,
+    Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentImageSource, ComponentKind,
+    ComponentSettings, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,
     EMBEDDED_CONTAINER_IMAGE_NAME, Endpoint, EtcdBackupSettings, EtcdRunAs, FirewallSettings,
     HardwareSettings, HashPolicy, HostVolume, Hostname, IngressRule, Interface, InterfaceSelector,
     KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate, NetworkAddon, NetworkSettings,
@@ -78,4 +79,4 @@ pub use types::{
     RoutingRule, RunningComponentVersions, S3BackupStore, SubjectAltName, SyslogSettings, Taint,
     TaintEffect, Transport, VirtualIp, VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
 };
-pub use warnings::{etcd_size_warning, warnings};
+pub use warnings::{etcd_member_count_warning, warnings};

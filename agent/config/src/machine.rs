@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::types::{
-    Cidr, ComponentSettings, ComponentSource, ContainerdSettings, DataVolume, DiskSelector,
+    Cidr, ComponentImageSource, ComponentSettings, ContainerdSettings, DataVolume, DiskSelector,
     Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname, KubeProxySettings,
     KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings, OutgoingProxy, Role,
     RunningComponentVersions, SubjectAltName, SyslogSettings, VirtualIp,
@@ -60,7 +60,7 @@ pub struct MachineConfig {
     pub(crate) dns: bool,
     pub(crate) proxy: KubeProxySettings,
     pub(crate) extra_manifests: Vec<String>,
-    pub(crate) component_source: ComponentSource,
+    pub(crate) component_source: ComponentImageSource,
     pub(crate) allow_scheduling_on_control_planes: bool,
 }
 
@@ -396,7 +396,7 @@ impl MachineConfig {
 
     /// The source of the control plane components: the OS image or a registry.
     #[must_use]
-    pub fn control_plane_image_source(&self) -> &ComponentSource {
+    pub fn control_plane_image_source(&self) -> &ComponentImageSource {
         &self.component_source
     }
 

@@ -5,7 +5,7 @@ use crate::read::parse_config_with_options;
 use crate::rules::removed_apis;
 use crate::types::{KubernetesVersion, NetworkAddon};
 use crate::yaml::{self, YamlNode};
-use crate::{MachineConfig, Problem, parse_stored_config};
+use crate::{ConfigValidationError, MachineConfig, parse_stored_config};
 
 /// Returns the config problems that a Kubernetes upgrade from `from` to `to` would cause, each with
 /// its config path. Problems that also exist with `from` are omitted, because a machine may run
@@ -16,7 +16,7 @@ pub fn minor_upgrade_problems(
     from: KubernetesVersion,
     to: KubernetesVersion,
 ) -> Vec<String> {
-    let problems_at = |version| -> Vec<Problem> {
+    let problems_at = |version| -> Vec<ConfigValidationError> {
         let problems = parse_config_with_options(documents, false, Some(version)).err();
         problems
             .iter()
@@ -24,7 +24,7 @@ pub fn minor_upgrade_problems(
             .collect()
     };
     let before = problems_at(from);
-    let is_new = |problem: &Problem| {
+    let is_new = |problem: &ConfigValidationError| {
         !before
             .iter()
             .any(|old| (old.line, &old.path) == (problem.line, &problem.path))

@@ -6,7 +6,7 @@ use std::fmt;
 ///
 /// Neither `message` nor `hint` ever contains the value of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Problem {
+pub struct ConfigValidationError {
     /// The line number, starting at 1, or 0 if the position is unknown.
     pub line: usize,
     /// The column in characters, starting at 1, or 0 if the position is unknown.
@@ -22,7 +22,7 @@ pub struct Problem {
     pub conflicts_with_pod_subnet: bool,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ConfigValidationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.line > 0 {
             write!(f, "{}:{} ", self.line, self.column)?;
@@ -40,16 +40,16 @@ impl fmt::Display for Problem {
 
 /// All validation errors of one input, sorted by line. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problems(Vec<Problem>);
+pub struct ConfigValidationErrors(Vec<ConfigValidationError>);
 
-impl Problems {
+impl ConfigValidationErrors {
     /// The maximum number of problems that are listed. A megabyte of garbage can have tens of
     /// thousands, so a final entry reports how many were omitted.
     pub const MAX_LISTED_PROBLEMS: usize = 200;
 
     /// Sorts, deduplicates and truncates the problems. `unrecorded` is the number of further
     /// problems that were only counted.
-    pub(crate) fn new(mut problems: Vec<Problem>, unrecorded: usize) -> Self {
+    pub(crate) fn new(mut problems: Vec<ConfigValidationError>, unrecorded: usize) -> Self {
         debug_assert!(
             !problems.is_empty(),
             "a validation failure must have at least one problem"
@@ -59,7 +59,7 @@ impl Problems {
         let omitted = problems.len().saturating_sub(Self::MAX_LISTED_PROBLEMS) + unrecorded;
         if omitted > 0 {
             problems.truncate(Self::MAX_LISTED_PROBLEMS);
-            problems.push(Problem {
+            problems.push(ConfigValidationError {
                 line: 0,
                 column: 0,
                 path: String::new(),
@@ -72,7 +72,7 @@ impl Problems {
     }
 
     pub(crate) fn for_whole_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self(vec![Problem {
+        Self(vec![ConfigValidationError {
             line: 0,
             column: 0,
             path: String::new(),
@@ -93,12 +93,12 @@ impl Problems {
     }
 
     /// Applies `edit` to each problem.
-    pub(crate) fn edit_each(mut self, edit: impl Fn(&mut Problem)) -> Self {
+    pub(crate) fn edit_each_error(mut self, edit: impl Fn(&mut ConfigValidationError)) -> Self {
         self.0.iter_mut().for_each(edit);
         self
     }
 
-    pub fn iter(&self) -> std::slice::Iter<'_, Problem> {
+    pub fn iter(&self) -> std::slice::Iter<'_, ConfigValidationError> {
         self.0.iter()
     }
 
@@ -113,7 +113,7 @@ impl Problems {
     }
 }
 
-impl fmt::Display for Problems {
+impl fmt::Display for ConfigValidationErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, problem) in self.0.iter().enumerate() {
             if index > 0 {
@@ -125,20 +125,20 @@ impl fmt::Display for Problems {
     }
 }
 
-impl std::error::Error for Problems {}
+impl std::error::Error for ConfigValidationErrors {}
 
-impl IntoIterator for Problems {
-    type Item = Problem;
-    type IntoIter = std::vec::IntoIter<Problem>;
+impl IntoIterator for ConfigValidationErrors {
+    type Item = ConfigValidationError;
+    type IntoIter = std::vec::IntoIter<ConfigValidationError>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()
     }
 }
 
-impl<'a> IntoIterator for &'a Problems {
-    type Item = &'a Problem;
-    type IntoIter = std::slice::Iter<'a, Problem>;
+impl<'a> IntoIterator for &'a ConfigValidationErrors {
+    type Item = &'a ConfigValidationError;
+    type IntoIter = std::slice::Iter<'a, ConfigValidationError>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.iter()

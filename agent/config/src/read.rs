@@ -10,7 +10,7 @@ use crate::document::{API_VERSION, CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
 use crate::document::{MachineDocument, SecretsDocument};
 use crate::machine::MachineConfig;
 use crate::path::DocumentPath;
-use crate::problem::{Problem, Problems, ValueError};
+use crate::problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 use crate::redacted;
 use crate::report::ProblemReport;
 use crate::rules;
@@ -29,7 +29,7 @@ pub const MAX_CONFIG_SIZE: usize = 1024 * 1024;
 /// # Errors
 ///
 /// Returns all problems of the stream, sorted by line.
-pub fn parse_and_validate(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
+pub fn parse_and_validate(bytes: &[u8]) -> Result<ConfigBundle, ConfigValidationErrors> {
     parse_config_with_options(bytes, false, None)
 }
 
@@ -39,7 +39,7 @@ pub fn parse_and_validate(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
 /// # Errors
 ///
 /// Returns all problems of the stream, sorted by line.
-pub fn parse_stored_config(bytes: &[u8]) -> Result<ConfigBundle, Problems> {
+pub fn parse_stored_config(bytes: &[u8]) -> Result<ConfigBundle, ConfigValidationErrors> {
     parse_config_with_options(bytes, true, None)
 }
 
@@ -49,11 +49,11 @@ pub(crate) fn parse_config_with_options(
     bytes: &[u8],
     stored: bool,
     version: Option<KubernetesVersion>,
-) -> Result<ConfigBundle, Problems> {
+) -> Result<ConfigBundle, ConfigValidationErrors> {
     let text = checked_utf8_text(bytes)?;
     let mut stream = DocumentStream::parse(text);
     let (mut config, mut secrets, mut secret_ranges) = (None, None, Vec::new());
-    let mut recipient = rules::SecretsRecipient::default();
+    let mut recipient = rules::SecretsValidationContext::default();
     let machine = stream.take_document_of_kind(MACHINE_CONFIG_KIND);
     if let Some(node) = &machine {
         let mut report = ProblemReport::new(node, stored);
@@ -63,7 +63,7 @@ pub(crate) fn parse_config_with_options(
             found.1.cluster.kubernetes_version = version.to_string();
         }
         redacted::report_redacted_values(node, &mut report);
-        recipient = rules::SecretsRecipient {
+        recipient = rules::SecretsValidationContext {
             role: rules::role_if_valid(&found.1, &report),
             hostname: rules::hostname_if_valid(&found.1, &report),
             external_etcd: rules::uses_external_etcd(&found.1, &report),
@@ -75,13 +75,14 @@ pub(crate) fn parse_config_with_options(
         let hint = format!(
             "add a document with apiVersion: {API_VERSION} and kind: {MACHINE_CONFIG_KIND}"
         );
-        return Err(Problems::for_whole_input(
+        return Err(ConfigValidationErrors::for_whole_input(
             "the input has no MachineConfig document",
             hint,
         ));
     }
     if let Some(node) = stream.take_document_of_kind(CLUSTER_SECRETS_KIND)
-        && stream.record_problems_and_check_none(redacted::redacted_secret_problems(&node, text))
+        && stream
+            .record_problems_and_return_is_valid(redacted::redacted_secret_problems(&node, text))
     {
         let mut report = ProblemReport::new(&node, stored);
         let (structure, document): (SchemaCheckedDocument, SecretsDocument) =
@@ -114,7 +115,7 @@ pub(crate) fn parse_config_with_options(
 /// # Errors
 ///
 /// Returns all problems of the stream, sorted by line.
-pub fn parse_secrets_file(bytes: &[u8]) -> Result<ClusterSecrets, Problems> {
+pub fn parse_secrets_file(bytes: &[u8]) -> Result<ClusterSecrets, ConfigValidationErrors> {
     let text = checked_utf8_text(bytes)?;
     let mut stream = DocumentStream::parse(text);
     if let Some(other) = stream.take_document_of_kind(MACHINE_CONFIG_KIND) {
@@ -128,20 +129,21 @@ pub fn parse_secrets_file(bytes: &[u8]) -> Result<ClusterSecrets, Problems> {
         let hint = format!(
             "add a document with apiVersion: {API_VERSION} and kind: {CLUSTER_SECRETS_KIND}"
         );
-        return Err(Problems::for_whole_input(
+        return Err(ConfigValidationErrors::for_whole_input(
             "the input has no ClusterSecrets document",
             hint,
         ));
     };
-    if !stream.record_problems_and_check_none(redacted::redacted_secret_problems(&node, text)) {
+    if !stream.record_problems_and_return_is_valid(redacted::redacted_secret_problems(&node, text))
+    {
         stream.fail_if_any_problems()?;
     }
     let mut report = ProblemReport::new(&node, false);
     let (_, document): (SchemaCheckedDocument, SecretsDocument) =
         deserialize_document(&node, CLUSTER_SECRETS_KIND, &mut report);
-    let recipient = rules::SecretsRecipient {
+    let recipient = rules::SecretsValidationContext {
         role: Some(Role::ControlPlane),
-        ..rules::SecretsRecipient::default()
+        ..rules::SecretsValidationContext::default()
     };
     let secrets = rules::secrets(document, &recipient, &mut report);
     stream.add_problems_from_report(report);
@@ -161,9 +163,9 @@ pub fn has_only_secrets(bytes: &[u8]) -> bool {
 }
 
 /// Returns the input as text. Fails if the input is too large, is not UTF-8, or is a script.
-pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, Problems> {
+pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, ConfigValidationErrors> {
     if bytes.len() > MAX_CONFIG_SIZE {
-        return Err(Problems::for_whole_input(
+        return Err(ConfigValidationErrors::for_whole_input(
             "the input is larger than the limit of 1 MiB for a config",
             "check that this is the right file; configs are usually smaller than 32 KiB",
         ));
@@ -172,7 +174,7 @@ pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, Problems> {
         let valid_prefix = bytes.get(..error.valid_up_to()).unwrap_or_default();
         let valid_prefix = std::str::from_utf8(valid_prefix).unwrap_or_default();
         let line = valid_prefix.rsplit('\n').next().unwrap_or_default();
-        let problem = Problem {
+        let problem = ConfigValidationError {
             line: valid_prefix.matches('\n').count() + 1,
             column: line.chars().count() + 1,
             path: String::new(),
@@ -180,12 +182,12 @@ pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, Problems> {
             hint: Some("save the config file as UTF-8".to_owned()),
             conflicts_with_pod_subnet: false,
         };
-        Problems::new(vec![problem], 0)
+        ConfigValidationErrors::new(vec![problem], 0)
     })?;
     // A config may start with `#!` too, but then it has an `apiVersion:` line.
     let mut lines = text.lines();
     if text.starts_with("#!") && !lines.any(|line| line.starts_with("apiVersion:")) {
-        return Err(Problems::for_whole_input(
+        return Err(ConfigValidationErrors::for_whole_input(
             "the input is a script, not a config",
             "machines do not run scripts; generate a MachineConfig with: machinectl gen config",
         ));
@@ -209,8 +211,8 @@ fn deserialize_document<T: DeserializeOwned>(
     )
 }
 
-fn unexplained_failure() -> Problems {
-    Problems::for_whole_input(
+fn unexplained_failure() -> ConfigValidationErrors {
+    ConfigValidationErrors::for_whole_input(
         "the config failed validation for an unknown reason",
         "config validation gave no reason; please report this as a bug",
     )

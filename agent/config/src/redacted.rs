@@ -5,7 +5,7 @@ use machine_pki::REDACTED;
 
 use crate::document::{CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
 use crate::path::DocumentPath;
-use crate::problem::{Problem, ValueError};
+use crate::problem::{ConfigValidationError, ValueError};
 use crate::read::checked_utf8_text;
 use crate::report::ProblemReport;
 use crate::stream::DocumentStream;
@@ -50,19 +50,20 @@ fn is_fully_redacted(node: &YamlNode, text: &str) -> bool {
 }
 
 /// Returns the problems of a `ClusterSecrets` document in which some or all secrets are redacted.
-pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Problem> {
+pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<ConfigValidationError> {
     let redacted_values = find_redacted(node);
     if redacted_values.is_empty() {
         return Vec::new();
     }
-    let problem = |node: &YamlNode, path: &DocumentPath, message: &str, hint: &str| Problem {
-        line: node.place.line,
-        column: node.place.column,
-        path: path.to_string(),
-        message: message.to_owned(),
-        hint: Some(hint.to_owned()),
-        conflicts_with_pod_subnet: false,
-    };
+    let problem =
+        |node: &YamlNode, path: &DocumentPath, message: &str, hint: &str| ConfigValidationError {
+            line: node.place.line,
+            column: node.place.column,
+            path: path.to_string(),
+            message: message.to_owned(),
+            hint: Some(hint.to_owned()),
+            conflicts_with_pod_subnet: false,
+        };
     if is_fully_redacted(node, text) {
         let hint = "omit the redacted ClusterSecrets document to keep the machine's current secrets; a new machine needs the real cluster secrets";
         return vec![problem(
@@ -128,7 +129,7 @@ mod tests {
     use std::time::SystemTime;
 
     use super::*;
-    use crate::generate::{self, ClusterDescription, NodeDescription};
+    use crate::generate::{self, ClusterGenerationInput, NodeHostnameAndRole};
     use crate::{KubernetesVersion, Role, parse_and_validate};
 
     /// Returns a control plane's config and secrets, with `more` inserted into the `cluster`
@@ -137,16 +138,16 @@ mod tests {
         let now = SystemTime::now();
         let secrets = generate::generate_secrets_yaml(now).unwrap();
         let secrets = crate::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
-        let node = NodeDescription {
+        let node = NodeHostnameAndRole {
             hostname: "cp1".to_owned(),
             role: Role::ControlPlane,
         };
-        let cluster = ClusterDescription {
+        let cluster = ClusterGenerationInput {
             name: "demo".to_owned(),
             endpoint: "192.0.2.7:6443".to_owned(),
             kubernetes_version: KubernetesVersion::NEWEST.to_string(),
             nodes: vec![node],
-            ..ClusterDescription::default()
+            ..ClusterGenerationInput::default()
         };
         let generated = generate::generate_node_documents(&cluster, &secrets, now).unwrap();
         let config = generated[0]

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::str::FromStr;
 
 use crate::path::{DocumentPath, DocumentPathSegment};
-use crate::problem::{Problem, ValueError};
+use crate::problem::{ConfigValidationError, ValueError};
 use crate::yaml::{SourcePosition, YamlNode, YamlValue};
 
 /// The validation problems that have been found in one document so far.
@@ -13,7 +13,7 @@ pub(crate) struct ProblemReport<'a> {
     root: &'a YamlNode,
     /// Whether a machine has already accepted and stored this document.
     stored: bool,
-    problems: Vec<Problem>,
+    problems: Vec<ConfigValidationError>,
     omitted: usize,
     /// Paths whose value was reported and replaced by a placeholder. Later rules skip them, to
     /// avoid errors about the placeholder.
@@ -39,12 +39,12 @@ impl<'a> ProblemReport<'a> {
     }
 
     /// Returns the recorded problems, and the number of further problems that were only counted.
-    pub(crate) fn into_problems_and_omitted_count(self) -> (Vec<Problem>, usize) {
+    pub(crate) fn into_problems_and_omitted_count(self) -> (Vec<ConfigValidationError>, usize) {
         (self.problems, self.omitted)
     }
 
     /// Whether the limit is reached, so that further problems are only counted.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_problem_limit_reached(&self) -> bool {
         self.problems.len() >= MAX_RECORDED
     }
 
@@ -69,7 +69,7 @@ impl<'a> ProblemReport<'a> {
     /// invalid.
     pub(crate) fn reject_key(&mut self, path: &DocumentPath, error: ValueError) {
         if self.is_path_valid(path) {
-            let position = if self.is_full() {
+            let position = if self.is_problem_limit_reached() {
                 self.root.place
             } else {
                 self.locate(path).0
@@ -108,11 +108,11 @@ impl<'a> ProblemReport<'a> {
         path: &DocumentPath,
         error: ValueError,
     ) {
-        if self.is_full() {
+        if self.is_problem_limit_reached() {
             self.omitted += 1;
             return;
         }
-        self.problems.push(Problem {
+        self.problems.push(ConfigValidationError {
             line: position.line,
             column: position.column,
             path: path.to_string(),
@@ -124,7 +124,7 @@ impl<'a> ProblemReport<'a> {
 
     /// Returns the source position to show for the value at a path.
     pub(crate) fn position_of(&self, path: &DocumentPath) -> SourcePosition {
-        if self.is_full() {
+        if self.is_problem_limit_reached() {
             self.root.place
         } else {
             self.locate(path).1

@@ -13,14 +13,14 @@ use crate::document::{
 
 /// The schema keyword for a mapping that may be written as a string. It names the field that the
 /// string sets, or a pattern of fields such as `key=value:effect`.
-pub(crate) const STRING_SHORTHAND_KEYWORD: &str = "x-text";
+pub(crate) const STRING_SHORTHAND_SCHEMA_KEYWORD: &str = "x-text";
 
 /// The field that is set if a boolean is written in place of a mapping.
 pub(crate) const BOOL_SHORTHAND_FIELD: &str = "enabled";
 
 /// The schema keyword for list entries that may be written as a mapping. It names the two fields
 /// that each key and value set.
-pub(crate) const MAP_SHORTHAND_KEYWORD: &str = "x-pair";
+pub(crate) const LIST_AS_MAP_SCHEMA_KEYWORD: &str = "x-pair";
 
 /// Returns the JSON Schema (2020-12) of a `MachineConfig` or `ClusterSecrets` document, for
 /// editors.
@@ -114,14 +114,14 @@ fn allow_short_forms(schema: &mut Value) {
                 .get("additionalProperties")
                 .is_some_and(is_string_schema);
             object.values_mut().for_each(allow_short_forms);
-            object.remove(MAP_SHORTHAND_KEYWORD);
+            object.remove(LIST_AS_MAP_SCHEMA_KEYWORD);
             let pairs = object
                 .get("items")
-                .is_some_and(|items| resolve_ref(items).get(MAP_SHORTHAND_KEYWORD).is_some());
+                .is_some_and(|items| resolve_ref(items).get(LIST_AS_MAP_SCHEMA_KEYWORD).is_some());
             let short = if pairs {
                 let values = json!({ "type": ["string", "number", "boolean"] });
                 Some(json!({ "type": "object", "additionalProperties": values }))
-            } else if object.remove(STRING_SHORTHAND_KEYWORD).is_some() {
+            } else if object.remove(STRING_SHORTHAND_SCHEMA_KEYWORD).is_some() {
                 Some(json!({ "type": ["string", "number", "boolean"] }))
             } else if has_enabled_field {
                 Some(json!({ "type": "boolean" }))

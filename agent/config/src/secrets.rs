@@ -12,18 +12,18 @@ pub const MACHINE_CERT_ORGANIZATION: &str = "machined:node";
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterSecrets {
     /// The CA of the machine API.
-    pub machine_ca: CaPair,
+    pub machine_ca: CaCertAndOptionalKey,
     /// The CA of the Kubernetes API. Present unless the machine's role is `etcd`.
-    pub kubernetes_ca: Option<CaPair>,
+    pub kubernetes_ca: Option<CaCertAndOptionalKey>,
     /// The etcd CA. Present on `etcd` machines, and on control planes unless etcd is external.
     /// Workers never have it.
-    pub etcd_ca: Option<CaPair>,
+    pub etcd_ca: Option<CaCertAndOptionalKey>,
     /// The API server's client credentials for an external etcd. Present on control planes if etcd
     /// is external. Workers never have them.
     pub external_etcd: Option<ExternalEtcdCredentials>,
     /// The CA for the client certificates of the API aggregation layer. Only control planes have
     /// it.
-    pub front_proxy_ca: Option<CaPair>,
+    pub front_proxy_ca: Option<CaCertAndOptionalKey>,
     /// The key pair that signs service account tokens. Only control planes have it.
     pub service_account: Option<ServiceAccountKeyPair>,
     /// A worker's initial machine API certificate and key. Other roles never have one.
@@ -85,7 +85,7 @@ pub struct RegistryCredentials {
 
 /// A CA certificate, with the private key if this machine is allowed to sign.
 #[derive(Debug, Clone, PartialEq)]
-pub struct CaPair {
+pub struct CaCertAndOptionalKey {
     /// The CA certificate in PEM format.
     pub certificate: String,
     /// The CA's private key in PEM format. Always present on machines that sign certificates, never
@@ -126,7 +126,7 @@ pub struct ServiceAccountKeyPair {
 impl ClusterSecrets {
     /// Returns the CA of the given kind, or `None` if this machine does not hold that CA.
     #[must_use]
-    pub fn ca(&self, kind: CaKind) -> Option<&CaPair> {
+    pub fn ca(&self, kind: CaKind) -> Option<&CaCertAndOptionalKey> {
         match kind {
             CaKind::Machine => Some(&self.machine_ca),
             CaKind::Kubernetes => self.kubernetes_ca.as_ref(),

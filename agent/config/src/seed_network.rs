@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use crate::problem::{Problem, Problems};
+use crate::problem::{ConfigValidationError, ConfigValidationErrors};
 use crate::types::{Interface, InterfaceSelector, NetworkSettings, Route, check_dns_subdomain};
 use crate::yaml::{self, YamlNode, YamlValue};
 
@@ -22,19 +22,24 @@ pub fn is_cloud_init_network_config(bytes: &[u8]) -> bool {
 /// # Errors
 ///
 /// Returns the first value that is invalid or unsupported. A network is never applied partially.
-pub fn parse_cloud_init_network_config(bytes: &[u8]) -> Result<NetworkSettings, Problems> {
-    parse_network(&parse(bytes)?).map_err(|problem| Problems::new(vec![problem], 0))
+pub fn parse_cloud_init_network_config(
+    bytes: &[u8],
+) -> Result<NetworkSettings, ConfigValidationErrors> {
+    parse_network(&parse(bytes)?).map_err(|problem| ConfigValidationErrors::new(vec![problem], 0))
 }
 
-fn parse(bytes: &[u8]) -> Result<YamlNode, Problems> {
+fn parse(bytes: &[u8]) -> Result<YamlNode, ConfigValidationErrors> {
     let mut problems = Vec::new();
     let documents =
         yaml::parse_expanding_aliases(crate::read::checked_utf8_text(bytes)?, &mut problems);
     if !problems.is_empty() {
-        return Err(Problems::new(problems, 0));
+        return Err(ConfigValidationErrors::new(problems, 0));
     }
     let root = documents.first().ok_or_else(|| {
-        Problems::for_whole_input("the cloud-init network-config file is empty", USE_CONFIG)
+        ConfigValidationErrors::for_whole_input(
+            "the cloud-init network-config file is empty",
+            USE_CONFIG,
+        )
     })?;
     Ok(root.get("network").unwrap_or(root).clone())
 }
@@ -43,7 +48,7 @@ fn version(root: &YamlNode) -> Option<&str> {
     root.get("version")?.text()
 }
 
-fn parse_network(root: &YamlNode) -> Result<NetworkSettings, Problem> {
+fn parse_network(root: &YamlNode) -> Result<NetworkSettings, ConfigValidationError> {
     if version(root) != Some("1") {
         let at = root.get("version").unwrap_or(root);
         return Err(problem(
@@ -72,7 +77,10 @@ fn parse_network(root: &YamlNode) -> Result<NetworkSettings, Problem> {
     Ok(network)
 }
 
-fn add_physical_nic(entry: &YamlNode, network: &mut NetworkSettings) -> Result<(), Problem> {
+fn add_physical_nic(
+    entry: &YamlNode,
+    network: &mut NetworkSettings,
+) -> Result<(), ConfigValidationError> {
     let mut interface = Interface {
         selector: selector(entry)?,
         virtual_link: None,
@@ -120,7 +128,7 @@ fn add_physical_nic(entry: &YamlNode, network: &mut NetworkSettings) -> Result<(
 
 /// Selects the NIC by MAC address if the entry has one. cloud-init renames a NIC to `name`, but the
 /// agent does not.
-fn selector(entry: &YamlNode) -> Result<InterfaceSelector, Problem> {
+fn selector(entry: &YamlNode) -> Result<InterfaceSelector, ConfigValidationError> {
     if let Some(node) = optional(entry, "mac_address") {
         let mac = node.text().unwrap_or_default().to_ascii_lowercase();
         let is_byte =
@@ -147,14 +155,14 @@ fn selector(entry: &YamlNode) -> Result<InterfaceSelector, Problem> {
     Ok(InterfaceSelector::Name(name.to_owned()))
 }
 
-fn mtu(node: &YamlNode) -> Result<u32, Problem> {
+fn mtu(node: &YamlNode) -> Result<u32, ConfigValidationError> {
     let mtu = node.text().and_then(|text| text.parse().ok());
     mtu.filter(|mtu| (576..=65535).contains(mtu))
         .ok_or_else(|| problem(node, "invalid MTU", "use an MTU between 576 and 65535"))
 }
 
-fn add_routes(subnet: &YamlNode, interface: &mut Interface) -> Result<(), Problem> {
-    let mut add = |to: Option<IpNet>, entry: &YamlNode| -> Result<(), Problem> {
+fn add_routes(subnet: &YamlNode, interface: &mut Interface) -> Result<(), ConfigValidationError> {
+    let mut add = |to: Option<IpNet>, entry: &YamlNode| -> Result<(), ConfigValidationError> {
         let via = optional(entry, "gateway").map(address).transpose()?;
         let default = via.map(|via| match via {
             IpAddr::V4(_) => IpNet::new_assert(Ipv4Addr::UNSPECIFIED.into(), 0),
@@ -192,7 +200,7 @@ fn add_dns_settings(
     servers: Option<&YamlNode>,
     domains: Option<&YamlNode>,
     network: &mut NetworkSettings,
-) -> Result<(), Problem> {
+) -> Result<(), ConfigValidationError> {
     for server in list(servers) {
         let server = address(server)?;
         if !network.nameservers.contains(&server) {
@@ -222,7 +230,7 @@ fn add_dns_settings(
 }
 
 /// Parses `key` in CIDR notation, or as an address with a separate `netmask` or `prefix` field.
-fn parse_cidr(entry: &YamlNode, key: &str) -> Result<IpNet, Problem> {
+fn parse_cidr(entry: &YamlNode, key: &str) -> Result<IpNet, ConfigValidationError> {
     let node = required(entry, key)?;
     if let Some(range) = node.text().and_then(|text| text.parse().ok()) {
         return Ok(range);
@@ -243,7 +251,7 @@ fn parse_cidr(entry: &YamlNode, key: &str) -> Result<IpNet, Problem> {
         })
 }
 
-fn address(node: &YamlNode) -> Result<IpAddr, Problem> {
+fn address(node: &YamlNode) -> Result<IpAddr, ConfigValidationError> {
     let address = node.text().and_then(|text| text.parse().ok());
     address.ok_or_else(|| {
         problem(
@@ -270,7 +278,7 @@ fn optional<'a>(entry: &'a YamlNode, key: &str) -> Option<&'a YamlNode> {
     entry.get(key).filter(|node| !node.is_null())
 }
 
-fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, Problem> {
+fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, ConfigValidationError> {
     optional(entry, key).ok_or_else(|| {
         problem(
             entry,
@@ -280,8 +288,8 @@ fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, Problem>
     })
 }
 
-fn problem(at: &YamlNode, message: &str, hint: &str) -> Problem {
-    Problem {
+fn problem(at: &YamlNode, message: &str, hint: &str) -> ConfigValidationError {
+    ConfigValidationError {
         line: at.place.line,
         column: at.place.column,
         path: String::new(),

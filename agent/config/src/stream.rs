@@ -4,7 +4,7 @@
 use crate::document::{API_VERSION, CLUSTER_SECRETS_KIND, MACHINE_CONFIG_KIND};
 use crate::foreign_files;
 use crate::path::quote_and_truncate;
-use crate::problem::{Problem, Problems, ValueError};
+use crate::problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 use crate::report::ProblemReport;
 use crate::suggest::closest_match;
 use crate::yaml::{self, YamlNode, YamlValue};
@@ -13,7 +13,7 @@ use crate::yaml::{self, YamlNode, YamlValue};
 pub(crate) struct DocumentStream {
     documents: Vec<(&'static str, YamlNode)>,
     /// The problems found in the input so far.
-    pub(crate) problems: Vec<Problem>,
+    pub(crate) problems: Vec<ConfigValidationError>,
     omitted_problems: usize,
 }
 
@@ -126,7 +126,10 @@ impl DocumentStream {
     }
 
     /// Records problems that make a document unusable. Returns `true` if there are none.
-    pub(crate) fn record_problems_and_check_none(&mut self, problems: Vec<Problem>) -> bool {
+    pub(crate) fn record_problems_and_return_is_valid(
+        &mut self,
+        problems: Vec<ConfigValidationError>,
+    ) -> bool {
         let none = problems.is_empty();
         self.problems.extend(problems);
         none
@@ -143,7 +146,7 @@ impl DocumentStream {
     }
 
     fn add_problem_at(&mut self, node: &YamlNode, path: &str, error: ValueError) {
-        self.problems.push(Problem {
+        self.problems.push(ConfigValidationError {
             line: node.place.line,
             column: node.place.column,
             path: path.to_owned(),
@@ -153,11 +156,11 @@ impl DocumentStream {
         });
     }
 
-    pub(crate) fn fail_if_any_problems(&mut self) -> Result<(), Problems> {
+    pub(crate) fn fail_if_any_problems(&mut self) -> Result<(), ConfigValidationErrors> {
         if self.problems.is_empty() {
             return Ok(());
         }
-        Err(Problems::new(
+        Err(ConfigValidationErrors::new(
             std::mem::take(&mut self.problems),
             self.omitted_problems,
         ))

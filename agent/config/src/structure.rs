@@ -20,9 +20,9 @@ use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::scalar::parse_yaml12_scalar;
 use crate::schema::{
-    MAP_SHORTHAND_KEYWORD, enum_values_with_descriptions, resolve_ref, schema_definitions,
+    LIST_AS_MAP_SCHEMA_KEYWORD, enum_values_with_descriptions, resolve_ref, schema_definitions,
 };
-use crate::suggest::{closest_match, section_of_field};
+use crate::suggest::{closest_match, unique_section_containing_field};
 use crate::typography;
 use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
@@ -232,7 +232,7 @@ impl SchemaWalker<'_, '_> {
         known: &Map<String, Value>,
         path: &DocumentPath,
     ) -> Option<String> {
-        if self.report.is_full() {
+        if self.report.is_problem_limit_reached() {
             self.report
                 .push_problem(place, path, ValueError::new("unknown field"));
             return None;
@@ -250,7 +250,7 @@ impl SchemaWalker<'_, '_> {
             instead.to_owned()
         } else if let Some(suggestion) = &suggestion {
             format!("did you mean {suggestion}?")
-        } else if let Some(place) = section_of_field(self.kind, key) {
+        } else if let Some(place) = unique_section_containing_field(self.kind, key) {
             format!("this field belongs under {place}")
         } else {
             format!("valid fields: {}", names().collect::<Vec<_>>().join(", "))
@@ -404,7 +404,9 @@ impl SchemaWalker<'_, '_> {
 }
 
 fn pair_field_names(items: &Value) -> Option<[&str; 2]> {
-    let fields = resolve_ref(items).get(MAP_SHORTHAND_KEYWORD)?.as_array()?;
+    let fields = resolve_ref(items)
+        .get(LIST_AS_MAP_SCHEMA_KEYWORD)?
+        .as_array()?;
     Some([fields.first()?.as_str()?, fields.get(1)?.as_str()?])
 }
 

@@ -45,7 +45,7 @@ fn is_prefix_or_suffix(wanted: &str, candidate: &str) -> bool {
 
 /// Returns the path of the config section that has a field named `field`, if exactly one section
 /// has it.
-pub(crate) fn section_of_field(kind: &str, field: &str) -> Option<String> {
+pub(crate) fn unique_section_containing_field(kind: &str, field: &str) -> Option<String> {
     let mut sections = Vec::new();
     collect(&schema_definitions()[kind], field, "", 0, &mut sections);
     match sections.as_slice() {

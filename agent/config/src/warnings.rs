@@ -24,7 +24,7 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
     let endpoints = config.external_etcd_endpoints().unwrap_or_default();
     // A single endpoint is fine: it may be a load balancer, or a DNS name for all members.
     let own = config.dedicated_etcd_addresses().unwrap_or_default();
-    let count = etcd_size_warning(endpoints.len() + own.len());
+    let count = etcd_member_count_warning(endpoints.len() + own.len());
     let more = [
         etcd_machine_not_listed(config),
         leader_election_disabled(config),
@@ -294,7 +294,7 @@ fn etcd_machine_not_listed(config: &MachineConfig) -> Option<String> {
 
 /// Returns a warning if an etcd cluster of `count` members has an even size or more than 7 members.
 #[must_use]
-pub fn etcd_size_warning(count: usize) -> Option<String> {
+pub fn etcd_member_count_warning(count: usize) -> Option<String> {
     let tolerated_failures = |count: usize| count.saturating_sub(1) / 2;
     match count {
         0 | 1 | 3 | 5 | 7 => None,

@@ -13,7 +13,7 @@ use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span};
 pub use node::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
 use crate::path::DocumentPath;
-use crate::problem::Problem;
+use crate::problem::ConfigValidationError;
 use crate::typography;
 
 /// The maximum nesting depth of a YAML document. Real configs have fewer than 12 levels.
@@ -35,17 +35,24 @@ const NOT_PARSED_HINT: &str = "the rest of the YAML file was not parsed";
 
 /// Parses all documents in `text`, up to the first syntax error, and appends errors to `problems`.
 /// Anchors and aliases are rejected.
-pub(crate) fn parse(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
+pub(crate) fn parse(text: &str, problems: &mut Vec<ConfigValidationError>) -> Vec<YamlNode> {
     read(text, None, problems)
 }
 
 /// Parses all YAML documents in `text`, expanding aliases and merge keys. Appends errors to
 /// `problems`.
-pub fn parse_expanding_aliases(text: &str, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
+pub fn parse_expanding_aliases(
+    text: &str,
+    problems: &mut Vec<ConfigValidationError>,
+) -> Vec<YamlNode> {
     read(text, Some(Anchors::default()), problems)
 }
 
-fn read(text: &str, anchors: Option<Anchors>, problems: &mut Vec<Problem>) -> Vec<YamlNode> {
+fn read(
+    text: &str,
+    anchors: Option<Anchors>,
+    problems: &mut Vec<ConfigValidationError>,
+) -> Vec<YamlNode> {
     let options = granit_parser::options! {
         emit_comments: false,
         emit_unresolved_aliases: true,
@@ -96,7 +103,7 @@ struct TreeBuilder<'a> {
     values: usize,
     /// The anchors seen so far. `None` if anchors and aliases are rejected.
     anchors: Option<Anchors>,
-    problems: &'a mut Vec<Problem>,
+    problems: &'a mut Vec<ConfigValidationError>,
 }
 
 impl TreeBuilder<'_> {
@@ -342,7 +349,7 @@ impl TreeBuilder<'_> {
     }
 
     fn problem(&mut self, place: SourcePosition, message: &str, hint: &str) {
-        self.problems.push(Problem {
+        self.problems.push(ConfigValidationError {
             line: place.line,
             column: place.column,
             path: self.path(),

@@ -5,26 +5,26 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::generate::{
-    ClusterDescription, GenerateError, NodeDescription, generate_node_documents,
+    ClusterGenerationInput, GenerateError, NodeHostnameAndRole, generate_node_documents,
     generate_secrets_with_external_etcd, generate_secrets_yaml,
 };
 use machine_config::{
-    CaPair, EtcdRunAs, KubernetesVersion, NetworkAddon, Role, parse_and_validate,
+    CaCertAndOptionalKey, EtcdRunAs, KubernetesVersion, NetworkAddon, Role, parse_and_validate,
     parse_secrets_file,
 };
 
-fn demo(nodes: Vec<NodeDescription>) -> ClusterDescription {
-    ClusterDescription {
+fn demo(nodes: Vec<NodeHostnameAndRole>) -> ClusterGenerationInput {
+    ClusterGenerationInput {
         name: "demo".into(),
         endpoint: "10.0.2.15:6443".into(),
         kubernetes_version: KubernetesVersion::NEWEST.to_string(),
         nodes,
-        ..ClusterDescription::default()
+        ..ClusterGenerationInput::default()
     }
 }
 
-fn node(hostname: &str, role: Role) -> NodeDescription {
-    NodeDescription {
+fn node(hostname: &str, role: Role) -> NodeHostnameAndRole {
+    NodeHostnameAndRole {
         hostname: hostname.into(),
         role,
     }
@@ -34,7 +34,7 @@ fn node(hostname: &str, role: Role) -> NodeDescription {
 fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
     let text = generate_secrets_yaml(SystemTime::now()).unwrap();
     let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         cert_sans: vec!["127.0.0.1".into(), "api.example".into()],
         pod_subnet: Some("10.1.0.0/16".into()),
         network_addon: Some("none".into()),
@@ -69,7 +69,7 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
     );
     let machine_secrets = worker_bundle.secrets.unwrap();
     assert_eq!(machine_secrets.bootstrap_token, cluster.bootstrap_token);
-    let certificate = |ca: Option<&CaPair>| ca.map(|ca| ca.certificate.clone());
+    let certificate = |ca: Option<&CaCertAndOptionalKey>| ca.map(|ca| ca.certificate.clone());
     assert_eq!(
         certificate(machine_secrets.kubernetes_ca.as_ref()),
         certificate(cluster.kubernetes_ca.as_ref())
@@ -125,7 +125,7 @@ fn generates_configs_for_100_machines_within_10_seconds() {
 fn generation_rejects_invalid_values_duplicate_names_and_missing_secrets() {
     let text = generate_secrets_yaml(SystemTime::now()).unwrap();
     let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         endpoint: "https://x".into(),
         ..demo(vec![node("CP", Role::Worker)])
     };
@@ -239,7 +239,7 @@ fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
         node("cp1", Role::ControlPlane),
         node("w1", Role::Worker),
     ]);
-    let external_etcd = ClusterDescription {
+    let external_etcd = ClusterGenerationInput {
         etcd_endpoints: urls,
         ..managed_etcd.clone()
     };
@@ -271,7 +271,7 @@ fn external_etcd_config_has_a_client_certificate_and_no_etcd_ca() {
 fn etcd_machines_get_the_machine_and_etcd_cas_but_no_kubernetes_secrets() {
     let text = generate_secrets_yaml(SystemTime::now()).unwrap();
     let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         etcd_members: vec!["10.0.2.21".into(), "fd00::22".into()],
         ..demo(vec![
             node("etcd1", Role::Etcd),
@@ -312,7 +312,7 @@ fn control_plane_addresses_are_omitted_for_a_single_control_plane_with_local_etc
     let cluster = parse_secrets_file(text.expose().as_bytes()).unwrap();
     let named = |nodes: &[&str], control_planes: &[&str], etcd_members: &[&str]| {
         let texts = |list: &[&str]| list.iter().map(|ip| (*ip).to_owned()).collect();
-        let description = ClusterDescription {
+        let description = ClusterGenerationInput {
             control_planes: texts(control_planes),
             etcd_members: texts(etcd_members),
             ..demo(nodes.iter().map(|n| node(n, Role::ControlPlane)).collect())
@@ -350,7 +350,7 @@ fn etcd_run_as_is_written_only_if_specified() {
         (Some("pod"), EtcdRunAs::Pod),
         (Some("unit"), EtcdRunAs::Unit),
     ] {
-        let description = ClusterDescription {
+        let description = ClusterGenerationInput {
             etcd_run_as: run_as.map(str::to_owned),
             ..demo(vec![node("cp1", Role::ControlPlane)])
         };
@@ -359,7 +359,7 @@ fn etcd_run_as_is_written_only_if_specified() {
         let bundle = parse_and_validate(generated[0].config.as_bytes()).unwrap();
         assert_eq!(bundle.config.etcd_run_as(), expected);
     }
-    let wrong = ClusterDescription {
+    let wrong = ClusterGenerationInput {
         etcd_run_as: Some("systemd".to_owned()),
         ..demo(vec![node("cp1", Role::ControlPlane)])
     };

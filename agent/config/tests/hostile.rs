@@ -281,7 +281,7 @@ fn huge_or_deeply_nested_configs_are_rejected_quickly() {
         let before = cpu_time();
         let problems = parse_and_validate(flood.as_bytes()).unwrap_err();
         let took = cpu_time() - before;
-        assert!(problems.len() <= machine_config::Problems::MAX_LISTED_PROBLEMS + 1);
+        assert!(problems.len() <= machine_config::ConfigValidationErrors::MAX_LISTED_PROBLEMS + 1);
         assert!(problems.to_string().len() < 100_000);
         // The limit allows for a debug build; its purpose is to catch quadratic run time.
         assert!(

@@ -188,8 +188,8 @@ pub(super) fn import_extra_args_volumes_envs(
     state: &mut ImportState,
 ) {
     let mut args = read_extra_args(section.take("extraArgs"), state);
-    args.retain(|arg| !subnets::absorb_subnet_arg(component, arg, state));
-    files::drop_args_replaced_by_documents(&mut args, component, state);
+    args.retain(|arg| !subnets::move_subnet_arg_to_config_field(component, arg, state));
+    files::drop_file_args_with_inline_documents(&mut args, component, state);
     let written = args
         .iter()
         .filter(|arg| files::is_output_path_arg(&arg.name));

@@ -37,7 +37,10 @@ pub(super) fn import_cluster_dns(item: InputValue, to: &DocumentPath, state: &mu
 
 /// Removes unusable addresses from `--cluster-dns`. Returns `true` if the argument is no longer
 /// needed.
-pub(super) fn filter_cluster_dns_arg(arg: &mut InputArg, state: &mut ImportState) -> bool {
+pub(super) fn drop_unusable_cluster_dns_addresses(
+    arg: &mut InputArg,
+    state: &mut ImportState,
+) -> bool {
     let texts = arg.value.split(',').map(str::trim);
     let texts: Vec<_> = texts.filter(|text| !text.is_empty()).collect();
     let kept = texts.into_iter().map(str::to_owned);

@@ -45,7 +45,7 @@ impl ImportedCredentials {
     pub(super) fn take_proxy_url_credentials(
         &mut self,
         url: &str,
-    ) -> Result<String, RejectedProxyCredentials> {
+    ) -> Result<String, InvalidProxyCredentialsError> {
         let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(url.to_owned());
         };
@@ -62,13 +62,13 @@ impl ImportedCredentials {
                 .map(|text| text.into_owned())
         };
         let (Some(username), Some(password)) = (decoded(username), decoded(password)) else {
-            return Err(RejectedProxyCredentials { bare_url: bare });
+            return Err(InvalidProxyCredentialsError { bare_url: bare });
         };
         let password = Secret::new(password);
         let user = UserCredentials { username, password };
         let other = self.proxy.as_ref().is_some_and(|known| *known != user);
         if other || user.username.is_empty() || user.username.contains(':') {
-            return Err(RejectedProxyCredentials { bare_url: bare });
+            return Err(InvalidProxyCredentialsError { bare_url: bare });
         }
         self.proxy = Some(user);
         Ok(bare)
@@ -164,6 +164,6 @@ pub(super) fn parse_user_credentials(
 /// The credentials in a proxy URL are malformed, or differ from those in another proxy URL.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot import the credentials of proxy {bare_url}")]
-pub(super) struct RejectedProxyCredentials {
+pub(super) struct InvalidProxyCredentialsError {
     pub(super) bare_url: String,
 }

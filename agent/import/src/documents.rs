@@ -5,10 +5,10 @@ use machine_config::foreign_files::ForeignDocumentKind;
 use machine_config::syntax::{
     self, DocumentPath, SourcePosition, YamlNode, YamlValue, closest_match, quote_and_truncate,
 };
-use machine_config::{Problem, ValueError, foreign_files};
+use machine_config::{ConfigValidationError, ValueError, foreign_files};
 
 use super::draft::field_path;
-use super::finding::Finding;
+use super::finding::ImportFinding;
 use super::input::{InputValue, ValueOrigin};
 use super::state::ImportState;
 use super::{InputFile, component_files, configmap, duplicate_keys};
@@ -192,11 +192,11 @@ pub(super) fn parse(text: &str, file: &str, state: &mut ImportState) -> Vec<Yaml
 }
 
 fn record_problems(
-    problems: impl IntoIterator<Item = Problem>,
+    problems: impl IntoIterator<Item = ConfigValidationError>,
     file: &str,
     state: &mut ImportState,
 ) {
-    let finding = |problem| Finding {
+    let finding = |problem| ImportFinding {
         file: file.to_owned(),
         problem,
     };

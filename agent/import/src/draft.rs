@@ -41,7 +41,7 @@ const FIELD_ORDER: [&[&str]; 23] = [
 
 /// What to do with a draft entry that fails config validation.
 #[derive(Clone, Copy)]
-pub(super) enum OnInvalid {
+pub(super) enum InvalidEntryPolicy {
     /// Fail the import.
     Fail,
     /// Drop the entry and report it as skipped.
@@ -57,7 +57,7 @@ pub(super) struct DraftEntry {
     pub(super) appends: bool,
     pub(super) value: Value,
     pub(super) origin: ValueOrigin,
-    pub(super) on_invalid: OnInvalid,
+    pub(super) on_invalid: InvalidEntryPolicy,
 }
 
 /// The values of the config under construction, each with its origin in the input.
@@ -67,7 +67,7 @@ pub(super) struct ConfigDraft(pub(super) Vec<DraftEntry>);
 impl ConfigDraft {
     /// Sets a field. An invalid value fails the import.
     pub(super) fn set(&mut self, at: DocumentPath, value: impl Into<Value>, origin: ValueOrigin) {
-        self.push_entry(at, false, value.into(), origin, OnInvalid::Fail);
+        self.push_entry(at, false, value.into(), origin, InvalidEntryPolicy::Fail);
     }
 
     /// Sets a field. An invalid value is skipped instead of failing the import.
@@ -77,17 +77,17 @@ impl ConfigDraft {
         value: impl Into<Value>,
         origin: ValueOrigin,
     ) {
-        self.push_entry(at, false, value.into(), origin, OnInvalid::Skip);
+        self.push_entry(at, false, value.into(), origin, InvalidEntryPolicy::Skip);
     }
 
     /// Appends a value to a list. An invalid value fails the import.
     pub(super) fn append(&mut self, at: DocumentPath, value: Value, origin: ValueOrigin) {
-        self.push_entry(at, true, value, origin, OnInvalid::Fail);
+        self.push_entry(at, true, value, origin, InvalidEntryPolicy::Fail);
     }
 
     /// Appends a value to a list. An invalid value is skipped instead of failing the import.
     pub(super) fn append_if_valid(&mut self, at: DocumentPath, value: Value, origin: ValueOrigin) {
-        self.push_entry(at, true, value, origin, OnInvalid::Skip);
+        self.push_entry(at, true, value, origin, InvalidEntryPolicy::Skip);
     }
 
     pub(super) fn push_entry(
@@ -96,7 +96,7 @@ impl ConfigDraft {
         appends: bool,
         value: Value,
         origin: ValueOrigin,
-        on_invalid: OnInvalid,
+        on_invalid: InvalidEntryPolicy,
     ) {
         self.0.push(DraftEntry {
             path: at,

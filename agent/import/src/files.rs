@@ -80,7 +80,7 @@ pub(super) fn is_output_path_arg(name: &str) -> bool {
 }
 
 /// Removes arguments that refer to a file whose content is already a document of the input.
-pub(super) fn drop_args_replaced_by_documents(
+pub(super) fn drop_file_args_with_inline_documents(
     args: &mut Vec<InputArg>,
     component: ComponentKind,
     state: &mut ImportState,

@@ -8,11 +8,11 @@ use super::ImportOptions;
 use super::cluster;
 use super::draft::field_path;
 use super::input::InputValue;
-use super::node::addons_of_phase;
+use super::node::addons_installed_by_kubeadm_phase;
 use super::state::ImportState;
 
 /// The `InitConfiguration` or `JoinConfiguration` that applies to the imported machine.
-pub(super) struct InitOrJoin {
+pub(super) struct KubeadmInitOrJoinConfig {
     pub(super) init: Option<InputValue>,
     pub(super) join: Option<InputValue>,
     /// Whether the machine joins an existing cluster.
@@ -46,7 +46,7 @@ pub(super) fn select_document(
     options: &ImportOptions,
     has_cluster: bool,
     state: &mut ImportState,
-) -> InitOrJoin {
+) -> KubeadmInitOrJoinConfig {
     // The cluster-wide settings can also come from another config in the output directory.
     let has_cluster_settings = has_cluster || options.existing_config.is_some();
     let worker = options.role == Some(Role::Worker);
@@ -62,7 +62,7 @@ pub(super) fn select_document(
                 cluster::set_endpoint_if_unset(address, init_config.origin.clone(), state);
             }
             skip_init_config(&init_config, state);
-            return InitOrJoin {
+            return KubeadmInitOrJoinConfig {
                 init: None,
                 join: None,
                 joins: true,
@@ -83,7 +83,7 @@ pub(super) fn select_document(
             init_config
         }
     };
-    InitOrJoin {
+    KubeadmInitOrJoinConfig {
         init: init_config,
         join: None,
         joins: false,
@@ -100,7 +100,11 @@ fn prefers_join(join_config: &InputValue, options: &ImportOptions) -> bool {
 
 /// Selects the `JoinConfiguration`. A control plane's document is skipped for a worker, because its
 /// name, address and taints do not apply.
-fn joining(join_config: InputValue, worker: bool, state: &mut ImportState) -> InitOrJoin {
+fn joining(
+    join_config: InputValue,
+    worker: bool,
+    state: &mut ImportState,
+) -> KubeadmInitOrJoinConfig {
     let is_other_machine = worker && is_control_plane_join(&join_config);
     if is_other_machine {
         if state.endpoint.is_none() {
@@ -114,7 +118,7 @@ fn joining(join_config: InputValue, worker: bool, state: &mut ImportState) -> In
             "no action is needed: a worker does not use a control plane's JoinConfiguration",
         );
     }
-    InitOrJoin {
+    KubeadmInitOrJoinConfig {
         init: None,
         join: Some(join_config).filter(|_| !is_other_machine),
         joins: true,
@@ -162,7 +166,7 @@ fn skip_init_config(init_config: &InputValue, state: &mut ImportState) {
     for addon in phases
         .into_iter()
         .flatten()
-        .flat_map(|phase| addons_of_phase(phase.text()))
+        .flat_map(|phase| addons_installed_by_kubeadm_phase(phase.text()))
     {
         let enabled = field_path(&["cluster", addon, "enabled"]);
         state.draft.set(enabled, false, init_config.origin.clone());

@@ -4,9 +4,9 @@
 use machine_config::syntax::{
     DocumentPath, SourcePosition, YamlKey, YamlNode, YamlValue, closest_match,
 };
-use machine_config::{Problem, ValueError};
+use machine_config::{ConfigValidationError, ValueError};
 
-use super::finding::Finding;
+use super::finding::ImportFinding;
 use super::misplaced::expected_parent_and_hint;
 use super::state::ImportState;
 
@@ -27,7 +27,7 @@ pub(super) enum ValueOrigin {
 }
 
 impl ValueOrigin {
-    pub(super) fn finding_for_error(&self, error: ValueError) -> Finding {
+    pub(super) fn finding_for_error(&self, error: ValueError) -> ImportFinding {
         let (file, path, place) = match self {
             Self::File {
                 file,
@@ -47,7 +47,7 @@ impl ValueOrigin {
                 (String::new(), (*name).to_owned(), place)
             }
         };
-        let problem = Problem {
+        let problem = ConfigValidationError {
             line: place.line,
             column: place.column,
             path,
@@ -55,7 +55,7 @@ impl ValueOrigin {
             hint: error.hint,
             conflicts_with_pod_subnet: false,
         };
-        Finding { file, problem }
+        ImportFinding { file, problem }
     }
 
     fn child(&self, step: impl FnOnce(&DocumentPath) -> DocumentPath, at: SourcePosition) -> Self {
@@ -193,7 +193,7 @@ impl InputSection {
             }
             // Stop computing suggestions after many findings: they are expensive and would not be
             // read.
-            let suggestion = if state.has_many_skipped() {
+            let suggestion = if state.is_skipped_value_limit_reached() {
                 None
             } else {
                 closest_match(&name, self.known_fields.iter().copied())

@@ -209,7 +209,7 @@ pub(super) fn import_kubelet_args(item: Option<InputValue>, state: &mut ImportSt
     for mut arg in args::read_extra_args(item, state) {
         let taken = match arg.name.as_str() {
             "node-ip" => import_node_ip(&arg, state),
-            "cluster-dns" => cluster_dns::filter_cluster_dns_arg(&mut arg, state),
+            "cluster-dns" => cluster_dns::drop_unusable_cluster_dns_addresses(&mut arg, state),
             "node-labels" => import_node_labels(&arg, state),
             "register-with-taints" => import_taints_arg(&arg, state),
             "hostname-override" => import_hostname_override(&arg, state),

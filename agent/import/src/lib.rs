@@ -6,7 +6,7 @@
 //! input.
 //!
 //! Invariant: no input value is lost silently. Each value is imported, matches what machines do by
-//! default, or is reported as a [`Finding`] with its position, the reason and an alternative.
+//! default, or is reported as an [`ImportFinding`] with its position, the reason and an alternative.
 
 mod args;
 mod cluster;
@@ -37,7 +37,7 @@ mod validation;
 mod volumes;
 
 pub use credentials::ImportedCredentials;
-pub use finding::Finding;
+pub use finding::ImportFinding;
 pub use suggestions::to_valid_cluster_name;
 pub use talos::import_talos;
 pub use validation::KUBEADM_IMPORT_OVERRIDE_FLAGS;
@@ -100,18 +100,18 @@ pub struct ImportedConfig {
     /// The generated `MachineConfig` document, which [`machine_config::read_kubeadm_documents`] accepts.
     pub config: String,
     /// The input values that were not imported, in input order.
-    pub skipped: Vec<Finding>,
+    pub skipped: Vec<ImportFinding>,
     /// Notes about values that were imported in a form that the user may not expect.
-    pub notes: Vec<Finding>,
+    pub notes: Vec<ImportFinding>,
     /// The machine's cluster and role, and whether it bootstraps or joins the cluster.
-    pub membership: SecretsSelectionFacts,
+    pub membership: ImportedClusterAndRole,
     /// The credentials found in the input, which belong in the cluster secrets.
     pub credentials: ImportedCredentials,
 }
 
 /// The facts from the input that determine which cluster secrets the imported config needs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SecretsSelectionFacts {
+pub struct ImportedClusterAndRole {
     /// The cluster's name, converted to a valid name if necessary.
     pub cluster: Option<String>,
     /// The machine's role, if known.
@@ -127,9 +127,9 @@ pub struct SecretsSelectionFacts {
 #[error("cannot import the config: {} problem{}", .problems.len(), if self.problems.len() == 1 { "" } else { "s" })]
 pub struct ImportError {
     /// All problems, in input order. Never empty.
-    pub problems: Vec<Finding>,
+    pub problems: Vec<ImportFinding>,
     /// The machine's cluster and role, as far as the input specifies them.
-    pub membership: SecretsSelectionFacts,
+    pub membership: ImportedClusterAndRole,
     /// A suggested pod subnet that overlaps no address in the input.
     pub suggested_pod_subnet: String,
 }

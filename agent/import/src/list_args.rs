@@ -5,11 +5,11 @@ use machine_config::ValueError;
 use serde_json::Value;
 
 use super::draft::ConfigDraft;
-use super::validation::entry_for_path;
+use super::validation::draft_entry_index_for_path;
 
 /// The maximum number of extra draft validations that one import may run to find invalid list
 /// elements.
-pub(super) const MAX_VALIDATION_PROBES: usize = 400;
+pub(super) const MAX_TRIAL_VALIDATIONS_PER_IMPORT: usize = 400;
 const MAX_LIST_LENGTH: usize = 60;
 
 /// Arguments whose elements may be quoted in findings. Other arguments could contain a password.
@@ -95,7 +95,8 @@ fn validate_with_value(
         return Some(None);
     };
     let own = refused.into_iter().find(|problem| {
-        entry_for_path(&entry_paths, &problem.path).is_some_and(|(found, _)| found == index)
+        draft_entry_index_for_path(&entry_paths, &problem.path)
+            .is_some_and(|(found, _)| found == index)
     });
     Some(own.map(|problem| ValueError {
         message: problem.message,

@@ -4,7 +4,7 @@ use machine_config::{Role, ValueError};
 
 use super::ImportOptions;
 use super::draft::field_path;
-use super::init_or_join::{self, InitOrJoin};
+use super::init_or_join::{self, KubeadmInitOrJoinConfig};
 use super::input::{InputSection, InputValue, ValueOrigin};
 use super::state::ImportState;
 use super::{cluster, kubelet, taints};
@@ -41,7 +41,7 @@ pub(super) fn import_role_and_node_settings(
     has_cluster: bool,
     state: &mut ImportState,
 ) -> bool {
-    let InitOrJoin { init, join, joins } =
+    let KubeadmInitOrJoinConfig { init, join, joins } =
         init_or_join::select_document(init, join, options, has_cluster, state);
     let is_other_machine = init
         .as_ref()
@@ -134,7 +134,7 @@ pub(super) fn import_role_and_node_settings(
 }
 
 /// Returns the add-ons that a kubeadm phase installs, by their key under `cluster`.
-pub(super) fn addons_of_phase(phase: Option<&str>) -> &'static [&'static str] {
+pub(super) fn addons_installed_by_kubeadm_phase(phase: Option<&str>) -> &'static [&'static str] {
     match phase {
         Some("addon") => &["dns", "proxy"],
         Some("addon/coredns") => &["dns"],
@@ -147,7 +147,7 @@ pub(super) fn addons_of_phase(phase: Option<&str>) -> &'static [&'static str] {
 /// equivalent.
 fn import_skip_phases(item: Option<InputValue>, state: &mut ImportState) {
     for phase in state.expect_list(item) {
-        let addons = addons_of_phase(phase.text());
+        let addons = addons_installed_by_kubeadm_phase(phase.text());
         for addon in addons {
             let enabled = field_path(&["cluster", addon, "enabled"]);
             state.draft.set(enabled, false, phase.origin.clone());

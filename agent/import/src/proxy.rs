@@ -45,7 +45,8 @@ pub(super) fn import_kube_proxy_config(item: Option<InputValue>, state: &mut Imp
         }
         let to = match name.as_str() {
             "clusterCIDR"
-                if subnets::absorb_cluster_cidr(&field, state) || field.text() == Some(&pods) =>
+                if subnets::import_cluster_cidr_as_pod_subnet(&field, state)
+                    || field.text() == Some(&pods) =>
             {
                 continue;
             }

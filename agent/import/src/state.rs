@@ -9,18 +9,18 @@ use serde_json::Value;
 
 use super::credentials::ImportedCredentials;
 use super::draft::{ConfigDraft, field_path};
-use super::finding::Finding;
+use super::finding::ImportFinding;
 use super::input::{InputSection, InputValue, ValueOrigin};
-use super::validation::RequiredFieldsAndFlags;
-use super::{ImportError, ImportedConfig, SecretsSelectionFacts, suggestions};
+use super::validation::RequiredFieldsAndOverrideFlags;
+use super::{ImportError, ImportedClusterAndRole, ImportedConfig, suggestions};
 
 /// The state of one import: the config built so far, the skipped values, the notes and the errors.
 #[derive(Default)]
 pub(super) struct ImportState {
     pub(super) draft: ConfigDraft,
-    skipped: Vec<Finding>,
-    notes: Vec<Finding>,
-    pub(super) problems: Vec<Finding>,
+    skipped: Vec<ImportFinding>,
+    notes: Vec<ImportFinding>,
+    pub(super) problems: Vec<ImportFinding>,
     /// The message for input fields that the importer does not know.
     pub(super) unknown_field_message: &'static str,
     /// Whether the input follows Talos rules: an argument may have a list of values, and duplicate
@@ -74,7 +74,7 @@ impl ImportState {
     }
 
     /// Whether 1000 or more values were skipped, which is more than anyone will read.
-    pub(super) fn has_many_skipped(&self) -> bool {
+    pub(super) fn is_skipped_value_limit_reached(&self) -> bool {
         self.skipped.len() >= 1000
     }
 
@@ -93,11 +93,11 @@ impl ImportState {
         }
     }
 
-    fn membership(&self) -> SecretsSelectionFacts {
+    fn membership(&self) -> ImportedClusterAndRole {
         let role = self.draft.string_at(&["machine", "role"]);
         let cluster = self.draft.string_at(&["cluster", "name"]);
         let roles = [Role::ControlPlane, Role::Worker];
-        SecretsSelectionFacts {
+        ImportedClusterAndRole {
             cluster: cluster.and_then(suggestions::to_valid_cluster_name),
             role: roles.into_iter().find(|known| role == Some(known.as_str())),
             joins: self.joins,
@@ -136,7 +136,7 @@ impl ImportState {
     /// Validates the draft and returns the finished config, or all problems that were found.
     pub(super) fn finish(
         mut self,
-        requirements: &RequiredFieldsAndFlags,
+        requirements: &RequiredFieldsAndOverrideFlags,
     ) -> Result<ImportedConfig, ImportError> {
         let mut more = Vec::new();
         self.drop_patch_version();

@@ -36,7 +36,7 @@ const SUBNET_ARGS: [(ComponentKind, &str, [&str; 3]); 3] = [
 
 /// Imports an argument that specifies the pod or service subnet. Returns `true` if the config field
 /// now has that value, so that the argument can be dropped.
-pub(super) fn absorb_subnet_arg(
+pub(super) fn move_subnet_arg_to_config_field(
     component: ComponentKind,
     arg: &InputArg,
     state: &mut ImportState,
@@ -49,7 +49,10 @@ pub(super) fn absorb_subnet_arg(
 
 /// Imports kube-proxy's `clusterCIDR` as the pod subnet. Returns `true` if the config's pod subnet
 /// now has that value.
-pub(super) fn absorb_cluster_cidr(item: &InputValue, state: &mut ImportState) -> bool {
+pub(super) fn import_cluster_cidr_as_pod_subnet(
+    item: &InputValue,
+    state: &mut ImportState,
+) -> bool {
     let text = item.text().filter(|text| !text.is_empty());
     text.is_some_and(|text| set_or_match_subnet(&POD_SUBNET_PATH, text, &item.origin, state))
 }

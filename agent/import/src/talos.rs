@@ -34,14 +34,14 @@ use machine_config::syntax::{YamlNode, YamlValue, YamlWriter};
 use super::draft::field_path;
 use super::input::{InputValue, ValueOrigin};
 use super::state::ImportState;
-use super::validation::RequiredFieldsAndFlags;
+use super::validation::RequiredFieldsAndOverrideFlags;
 use super::{
     ImportError, ImportOptions, ImportedConfig, InputFile, apply_options, existing_config,
 };
 use documents::CrossDocumentSettings;
 
 /// The fields that a config requires, and how to set them in a Talos config or on the command line.
-const TALOS_REQUIREMENTS: RequiredFieldsAndFlags = RequiredFieldsAndFlags {
+const TALOS_REQUIREMENTS: RequiredFieldsAndOverrideFlags = RequiredFieldsAndOverrideFlags {
     flags: &["--hostname", "--name", "--endpoint", "--kubernetes-version"],
     required_fields: &[
         (

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::{KubernetesVersion, Problem, ValueError};
+use machine_config::{ConfigValidationError, KubernetesVersion, ValueError};
 use serde_json::Value;
 
-use super::draft::{ConfigDraft, DraftEntry, OnInvalid, field_path};
-use super::finding::Finding;
+use super::draft::{ConfigDraft, DraftEntry, InvalidEntryPolicy, field_path};
+use super::finding::ImportFinding;
 use super::input::ValueOrigin;
 use super::list_args;
 use super::subnets::POD_SUBNET_PATH;
 
 /// The required fields of one input format, and the command line options that can override its
 /// values.
-pub(super) struct RequiredFieldsAndFlags {
+pub(super) struct RequiredFieldsAndOverrideFlags {
     /// Required config fields that the input may lack, as (config path, error message, hint).
     pub(super) required_fields: &'static [(&'static str, &'static str, &'static str)],
     /// The command line options that override values in the input.
@@ -32,31 +32,32 @@ pub const KUBEADM_IMPORT_OVERRIDE_FLAGS: [&str; 6] = [
 ];
 
 /// The required fields and override options of a kubeadm import.
-pub(super) const KUBEADM_REQUIREMENTS: RequiredFieldsAndFlags = RequiredFieldsAndFlags {
-    flags: &KUBEADM_IMPORT_OVERRIDE_FLAGS,
-    required_fields: &[
-        (
-            "machine.role",
-            "the kubeadm config does not determine the machine's role",
-            "pass --role, or add an InitConfiguration or JoinConfiguration",
-        ),
-        (
-            "machine.hostname",
-            "the machine's hostname is not set",
-            "pass --hostname, or set nodeRegistration.name",
-        ),
-        (
-            "cluster.controlPlaneEndpoint",
-            "the kubeadm config does not set the control plane endpoint",
-            "pass --endpoint, or set controlPlaneEndpoint in the ClusterConfiguration",
-        ),
-        (
-            "cluster.kubernetesVersion",
-            "the kubeadm config does not set the Kubernetes version",
-            "pass --kubernetes-version, or set kubernetesVersion in the ClusterConfiguration",
-        ),
-    ],
-};
+pub(super) const KUBEADM_REQUIREMENTS: RequiredFieldsAndOverrideFlags =
+    RequiredFieldsAndOverrideFlags {
+        flags: &KUBEADM_IMPORT_OVERRIDE_FLAGS,
+        required_fields: &[
+            (
+                "machine.role",
+                "the kubeadm config does not determine the machine's role",
+                "pass --role, or add an InitConfiguration or JoinConfiguration",
+            ),
+            (
+                "machine.hostname",
+                "the machine's hostname is not set",
+                "pass --hostname, or set nodeRegistration.name",
+            ),
+            (
+                "cluster.controlPlaneEndpoint",
+                "the kubeadm config does not set the control plane endpoint",
+                "pass --endpoint, or set controlPlaneEndpoint in the ClusterConfiguration",
+            ),
+            (
+                "cluster.kubernetesVersion",
+                "the kubeadm config does not set the Kubernetes version",
+                "pass --kubernetes-version, or set kubernetesVersion in the ClusterConfiguration",
+            ),
+        ],
+    };
 
 /// How an invalid draft entry is fixed.
 enum EntryFix {
@@ -72,12 +73,12 @@ impl ConfigDraft {
     /// to `problems`.
     pub(super) fn drop_invalid_and_render(
         &mut self,
-        requirements: &RequiredFieldsAndFlags,
-        skipped: &mut Vec<Finding>,
-        problems: &mut Vec<Finding>,
+        requirements: &RequiredFieldsAndOverrideFlags,
+        skipped: &mut Vec<ImportFinding>,
+        problems: &mut Vec<ImportFinding>,
     ) -> Option<String> {
         self.sort();
-        let mut probes = list_args::MAX_VALIDATION_PROBES;
+        let mut probes = list_args::MAX_TRIAL_VALIDATIONS_PER_IMPORT;
         loop {
             let (document, entry_paths) = self.render();
             let errors = match machine_config::parse_and_validate(document.as_bytes()) {
@@ -88,7 +89,7 @@ impl ConfigDraft {
             let mut fixed_entries = BTreeSet::new();
             let mut unfixable = Vec::new();
             for problem in errors {
-                let found = entry_for_path(&entry_paths, &problem.path);
+                let found = draft_entry_index_for_path(&entry_paths, &problem.path);
                 let found =
                     found.and_then(|(index, below)| Some((index, self.0.get(index)?, below)));
                 let Some((index, entry, below)) = found else {
@@ -145,9 +146,9 @@ impl ConfigDraft {
         index: usize,
         entry: &DraftEntry,
         below: Option<&str>,
-        problem: &Problem,
+        problem: &ConfigValidationError,
         probes: &mut usize,
-    ) -> Option<(EntryFix, Vec<Finding>)> {
+    ) -> Option<(EntryFix, Vec<ImportFinding>)> {
         let below = below?;
         let whole = || {
             vec![
@@ -157,8 +158,8 @@ impl ConfigDraft {
             ]
         };
         match entry.on_invalid {
-            OnInvalid::Fail => None,
-            OnInvalid::Skip if below == ".value" => {
+            InvalidEntryPolicy::Fail => None,
+            InvalidEntryPolicy::Skip if below == ".value" => {
                 let found = list_args::remove_invalid_elements(self, index, probes);
                 Some(found.map_or_else(
                     || (EntryFix::Remove, whole()),
@@ -173,8 +174,8 @@ impl ConfigDraft {
                     },
                 ))
             }
-            OnInvalid::Skip => Some((EntryFix::Remove, whole())),
-            OnInvalid::SkipFields(fields) => {
+            InvalidEntryPolicy::Skip => Some((EntryFix::Remove, whole())),
+            InvalidEntryPolicy::SkipFields(fields) => {
                 let is_inside = |field: &str| {
                     let rest = below.strip_prefix('.');
                     let rest = rest.and_then(|rest| rest.strip_prefix(field));
@@ -210,7 +211,7 @@ const FLOATING_VERSION_PREFIXES: [&str; 4] = ["stable", "latest", "ci/", "k8s-"]
 /// Extends an error's hint with the option that overrides the invalid value, because published
 /// example files are rarely complete. `moves` is whether the pod subnet can still be changed.
 fn suggest_option(
-    requirements: &RequiredFieldsAndFlags,
+    requirements: &RequiredFieldsAndOverrideFlags,
     moves: bool,
     entry: &DraftEntry,
     fault: ValueError,
@@ -275,7 +276,7 @@ pub(super) fn has_template_placeholder(text: &str) -> bool {
     PLACEHOLDER_MARKERS.iter().any(|mark| text.contains(mark))
 }
 
-fn problem_to_fault(problem: Problem) -> ValueError {
+fn problem_to_fault(problem: ConfigValidationError) -> ValueError {
     ValueError {
         message: problem.message,
         hint: problem.hint,
@@ -285,7 +286,7 @@ fn problem_to_fault(problem: Problem) -> ValueError {
 
 /// Returns the index of the draft entry that a config path belongs to, and the rest of the path.
 /// The rest is `None` if the path covers several entries.
-pub(super) fn entry_for_path(
+pub(super) fn draft_entry_index_for_path(
     entry_paths: &[(String, usize)],
     path: &str,
 ) -> Option<(usize, Option<String>)> {
@@ -312,7 +313,10 @@ pub(super) fn entry_for_path(
 }
 
 /// Converts a problem that matches no draft entry, usually a missing required field, to a finding.
-fn missing_value_finding(requirements: &RequiredFieldsAndFlags, problem: Problem) -> Finding {
+fn missing_value_finding(
+    requirements: &RequiredFieldsAndOverrideFlags,
+    problem: ConfigValidationError,
+) -> ImportFinding {
     let needed = requirements
         .required_fields
         .iter()
@@ -328,9 +332,9 @@ fn missing_value_finding(requirements: &RequiredFieldsAndFlags, problem: Problem
             } else {
                 problem.hint
             };
-            Finding {
+            ImportFinding {
                 file: String::new(),
-                problem: Problem {
+                problem: ConfigValidationError {
                     line: 0,
                     column: 0,
                     hint,

@@ -365,7 +365,7 @@ pub enum ConfigCommand {
 
 /// The part of the last reconcile pass that `plan` shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum PlanView {
+pub enum PlanOutputSection {
     /// The result and the actions of each stage.
     #[default]
     Plan,
@@ -380,7 +380,7 @@ pub enum PlanView {
 pub struct PlanArgs {
     /// Part of the last reconcile pass to show.
     #[arg(long, value_name = "VIEW", default_value = "plan")]
-    pub what: PlanView,
+    pub what: PlanOutputSection,
     /// Output format. `table` prints only the pending actions of a plan, and YAML for the other parts.
     #[command(flatten)]
     pub output: OutputArgs,

@@ -176,7 +176,7 @@ impl ApiConnection {
 
     /// Returns the keying material exported from this TLS session, which binds an enrolment proof
     /// to the connection.
-    pub fn tls_exporter(&self) -> &[u8; 32] {
+    pub fn exported_keying_material(&self) -> &[u8; 32] {
         &self.exporter
     }
 

@@ -7,7 +7,7 @@ use machine_pki::Secret;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::target::ContextNode;
 
 /// The `apiVersion` of the contexts file format.
@@ -152,7 +152,7 @@ impl Contexts {
         let text = serde_saphyr::to_string(&file).map_err(|error| {
             Failure::failed(format!("cannot serialize the contexts file: {error}"))
         })?;
-        files::write_atomically(&self.path, text.as_bytes(), FileAccess::Owner)
+        files::write_atomically(&self.path, text.as_bytes(), FilePermissions::Owner)
     }
 
     /// Returns the path of the contexts file.
@@ -397,7 +397,7 @@ mod tests {
         files::write_atomically(
             &path,
             "apiVersion: machinectl/v1\ncontexts:\n- name: a\n  kee: hunter2\n".as_bytes(),
-            FileAccess::Owner,
+            FilePermissions::Owner,
         )
         .unwrap();
         let failure = Contexts::load(&path).unwrap_err();
@@ -406,7 +406,7 @@ mod tests {
         files::write_atomically(
             &path,
             "apiVersion: machinectl/v9\n".as_bytes(),
-            FileAccess::Owner,
+            FilePermissions::Owner,
         )
         .unwrap();
         assert!(

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_config::{ClusterSecrets, ConfigBundle, Problem, Problems, generate};
+use machine_config::{
+    ClusterSecrets, ConfigBundle, ConfigValidationError, ConfigValidationErrors, generate,
+};
 use machine_pki::Secret;
 
 use crate::failure::Failure;
@@ -27,7 +29,7 @@ impl ConfigDocument {
     }
 
     /// Whether the config has `machine.install.mirror`.
-    pub fn has_mirror(&self) -> bool {
+    pub fn has_mirror_disk(&self) -> bool {
         self.bundle.config.mirror_disk_selector().is_some()
     }
 }
@@ -52,7 +54,7 @@ pub struct InvalidFile {
     /// The error to show to the user, which lists all problems.
     pub failure: Failure,
     /// Each problem with the file that contains it. Empty if the file could not be read.
-    pub problems: Vec<(PathBuf, Problem)>,
+    pub problems: Vec<(PathBuf, ConfigValidationError)>,
 }
 
 /// Reads machine config files, adding the secrets from `secrets` to each if given. Reports the
@@ -182,7 +184,7 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
     };
     let own =
         files::read_up_to_config_limit(path).map_err(|failure| refusal(failure, Vec::new()))?;
-    let locate = |problems: Problems| locate_problems(&[(path, 0)], &problems);
+    let locate = |problems: ConfigValidationErrors| locate_problems(&[(path, 0)], &problems);
     if machine_config::is_cloud_init_network_config(&own) {
         return match machine_config::parse_cloud_init_network_config(&own).map_err(locate) {
             Ok(_) => Ok(ParsedFile::SeedNetwork(path.to_owned())),
@@ -224,7 +226,7 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
             let named = secrets.map_or(path, |(named, _)| named);
             vec![(
                 named.to_owned(),
-                Problem {
+                ConfigValidationError {
                     line: 0,
                     column: 0,
                     path: String::new(),
@@ -308,7 +310,10 @@ fn append_secrets(mut stream: Vec<u8>, secrets: Option<&[u8]>) -> Vec<u8> {
 
 /// Maps each problem in a concatenated stream back to its source file and line. `files` lists each
 /// file with the number of lines that precede it in the stream.
-fn locate_problems(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBuf, Problem)> {
+fn locate_problems(
+    files: &[(&Path, usize)],
+    problems: &ConfigValidationErrors,
+) -> Vec<(PathBuf, ConfigValidationError)> {
     let first = files.first().map_or(Path::new(""), |(path, _)| path);
     let each = problems.iter().map(|problem| {
         let of = files
@@ -324,7 +329,7 @@ fn locate_problems(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBu
 }
 
 /// Builds a failure that lists one problem per line, as `file:line:column path: message (hint)`.
-fn problems_to_failure(path: &Path, problems: &[(PathBuf, Problem)]) -> Failure {
+fn problems_to_failure(path: &Path, problems: &[(PathBuf, ConfigValidationError)]) -> Failure {
     let mut text = match problems.len() {
         1 => format!("{}: 1 problem", path.display()),
         count => format!("{}: {count} problems", path.display()),

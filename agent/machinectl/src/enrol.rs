@@ -3,7 +3,7 @@
 //! console.
 
 use jiff::Timestamp;
-use machine_pki::code::{EnrolmentCode, ProofSender};
+use machine_pki::code::{EnrolmentCode, EnrolmentProofSender};
 use machined_proto::v1::{EnrolRequest, ProveRequest};
 
 use crate::client::{self, ApiConnection, ClientTimeouts};
@@ -53,7 +53,10 @@ pub async fn connect_with_code(
         .with_next_step("an enrolment code is only for a machine's first config: omit --code to replace the existing config"));
     }
     let proof = code
-        .compute_proof(ProofSender::Client, link.tls_exporter())
+        .compute_proof(
+            EnrolmentProofSender::Client,
+            link.exported_keying_material(),
+        )
         .to_vec();
     let response = link
         .await_response(
@@ -62,7 +65,11 @@ pub async fn connect_with_code(
         )
         .await;
     let response = response.map_err(|failure| explain_rejected_code(target, failure))?;
-    if !code.verify_proof(ProofSender::Machine, link.tls_exporter(), &response.proof) {
+    if !code.verify_proof(
+        EnrolmentProofSender::Machine,
+        link.exported_keying_material(),
+        &response.proof,
+    ) {
         return Err(Failure::not_permitted(format!(
             "{target} could not prove that it knows the enrolment code; the config was not sent"
         ))

@@ -174,7 +174,7 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
         E::NoApplicationProtocol => {
             Failure::unreachable(format!("{target}: the server on that port is not a machine API"))
         }
-        E::General(why) if why == tls::INSTALLER_CERT_ERROR => {
+        E::General(why) if why == tls::UNEXPECTED_INSTALLER_CERT_MESSAGE => {
             Failure::failed(format!("{target}: the machine booted from an installer image and has no config yet"))
                 .with_next_step(command!(
                     "machinectl install -n {} -f FILE",

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 
 /// The permissions for a new file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileAccess {
+pub enum FilePermissions {
     /// Accessible only to the owner, for files that contain secrets.
     Owner,
     /// Readable by all users.
@@ -92,10 +92,14 @@ fn resolve_write_path(path: &Path) -> Result<PathBuf, Failure> {
 
 /// Writes a file atomically and durably: temporary file, fsync, rename, then fsync of the
 /// directory.
-pub fn write_atomically(path: &Path, content: &[u8], access: FileAccess) -> Result<(), Failure> {
+pub fn write_atomically(
+    path: &Path,
+    content: &[u8],
+    access: FilePermissions,
+) -> Result<(), Failure> {
     let mode = match access {
-        FileAccess::Owner => 0o600,
-        FileAccess::Everyone => 0o644,
+        FilePermissions::Owner => 0o600,
+        FilePermissions::Everyone => 0o644,
     };
     let fail = |error: std::io::Error| write_error(path, &error);
     if let Some(parent) = path
@@ -118,7 +122,7 @@ pub fn write_atomically(path: &Path, content: &[u8], access: FileAccess) -> Resu
 pub fn write_if_absent_or_forced(
     path: &Path,
     content: &[u8],
-    access: FileAccess,
+    access: FilePermissions,
     force: bool,
 ) -> Result<(), Failure> {
     ensure_absent(path, force)?;
@@ -186,7 +190,7 @@ pub fn back_up_if_changed(path: &Path, new: &[u8]) -> Result<(), Failure> {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             // The file system may not support hard links, so copy the file instead.
             Err(_) => {
-                write_atomically(Path::new(&name), &old, FileAccess::Owner)?;
+                write_atomically(Path::new(&name), &old, FilePermissions::Owner)?;
                 crate::tell!(
                     "saved a backup of the file that is being replaced as {}",
                     Path::new(&name).display()
@@ -227,7 +231,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn lock(path: &Path) -> Result<File, Failure> {
     let fail = |why: String| Failure::failed(format!("cannot lock {}: {why}", path.display()));
     if let Some(parent) = path.parent() {
-        create_dirs(parent, FileAccess::Owner)?;
+        create_dirs(parent, FilePermissions::Owner)?;
     }
     let mut options = std::fs::OpenOptions::new();
     options.create(true).truncate(false).write(true).mode(0o600);
@@ -254,11 +258,11 @@ pub fn lock(path: &Path) -> Result<File, Failure> {
 }
 
 /// Creates a directory and its missing parents, with the permissions given by `access`.
-pub fn create_dirs(path: &Path, access: FileAccess) -> Result<(), Failure> {
+pub fn create_dirs(path: &Path, access: FilePermissions) -> Result<(), Failure> {
     use std::os::unix::fs::DirBuilderExt;
     let mode = match access {
-        FileAccess::Owner => 0o700,
-        FileAccess::Everyone => 0o755,
+        FilePermissions::Owner => 0o700,
+        FilePermissions::Everyone => 0o755,
     };
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -358,11 +362,11 @@ mod tests {
     fn secret_file_is_owner_only_even_if_it_replaces_a_public_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new/secrets.yaml");
-        write_atomically(&path, b"a", FileAccess::Owner).unwrap();
+        write_atomically(&path, b"a", FilePermissions::Owner).unwrap();
         assert_eq!(mode(&path), 0o600);
         assert_eq!(mode(path.parent().unwrap()), 0o700);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666)).unwrap();
-        write_atomically(&path, b"b", FileAccess::Owner).unwrap();
+        write_atomically(&path, b"b", FilePermissions::Owner).unwrap();
         assert_eq!(
             (mode(&path), std::fs::read(&path).unwrap()),
             (0o600, b"b".to_vec())
@@ -373,12 +377,12 @@ mod tests {
     fn an_existing_file_is_kept_unless_forced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secrets.yaml");
-        write_if_absent_or_forced(&path, b"first", FileAccess::Owner, false).unwrap();
+        write_if_absent_or_forced(&path, b"first", FilePermissions::Owner, false).unwrap();
         let failure =
-            write_if_absent_or_forced(&path, b"second", FileAccess::Owner, false).unwrap_err();
+            write_if_absent_or_forced(&path, b"second", FilePermissions::Owner, false).unwrap_err();
         assert!(failure.message.contains("already exists"), "{failure}");
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
-        write_if_absent_or_forced(&path, b"second", FileAccess::Owner, true).unwrap();
+        write_if_absent_or_forced(&path, b"second", FilePermissions::Owner, true).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"second");
     }
 
@@ -386,9 +390,9 @@ mod tests {
     fn write_follows_symlinks_and_refuses_non_regular_files() {
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("mine"), dir.path().join("link"));
-        write_atomically(&file, b"old", FileAccess::Owner).unwrap();
+        write_atomically(&file, b"old", FilePermissions::Owner).unwrap();
         std::os::unix::fs::symlink("mine", &link).unwrap();
-        write_atomically(&link, b"new", FileAccess::Owner).unwrap();
+        write_atomically(&link, b"new", FilePermissions::Owner).unwrap();
         assert!(link.symlink_metadata().unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"new");
         let nowhere = dir.path().join("nowhere");
@@ -403,7 +407,7 @@ mod tests {
             (dir.path(), "a directory"),
         ] {
             let refused =
-                write_if_absent_or_forced(path, b"new", FileAccess::Owner, true).unwrap_err();
+                write_if_absent_or_forced(path, b"new", FilePermissions::Owner, true).unwrap_err();
             assert!(refused.message.contains(why), "{refused}");
             assert!(AtomicFile::create_owner_only(path, true).is_err());
         }

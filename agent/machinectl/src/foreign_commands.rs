@@ -26,7 +26,7 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["node", "nodes", "machines"], "machinectl status lists the context's machines; use kubectl for their Kubernetes nodes"),
     (&["wipe", "erase"], "machinectl reset"),
     (&["abort"], "machinectl cancel"),
-    (&["restart"], "machinectl service restart UNIT, or machinectl reboot"),
+    (&["restart"], "use machinectl service restart UNIT to restart one service, or machinectl reboot to restart the machine"),
     (&["undo"], "machinectl config rollback restores an earlier config, and machinectl rollback restores the previous OS version"),
     (&["systemctl"], "machinectl service"),
     (&["journalctl", "log"], "machinectl logs UNIT"),

@@ -39,7 +39,7 @@ pub fn kubeconfig_text_from_response(
             "{target}: the returned kubeconfig is not valid UTF-8"
         ))
     })?;
-    let Some(server) = cluster::forwarded_api_url(target) else {
+    let Some(server) = cluster::port_forwarded_kube_api_url(target) else {
         return Ok(text);
     };
     let options = MergeOptions {

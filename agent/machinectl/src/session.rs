@@ -115,7 +115,7 @@ impl Session {
     }
 
     /// Returns the `-n` value that selects this machine, for use in suggested commands.
-    pub fn node_arg(&self, target: &Target) -> String {
+    pub fn node_flag_value(&self, target: &Target) -> String {
         let known = |node: &ContextNode| {
             let node_spec = format!("{}={}", node.name, node.address);
             node_spec

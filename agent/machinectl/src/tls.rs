@@ -30,7 +30,7 @@ pub enum AcceptedServerNames {
 
 /// The TLS error text for a machine that presents an installer image's shared certificate when its
 /// own certificate is required.
-pub const INSTALLER_CERT_ERROR: &str =
+pub const UNEXPECTED_INSTALLER_CERT_MESSAGE: &str =
     "the machine booted from an installer image and is waiting for a config";
 
 /// Builds a TLS 1.3 config that presents the context's client certificate and verifies the machine
@@ -138,9 +138,9 @@ impl ServerCertVerifier for MachineCaVerifier {
                 match (any.ok().and_then(|any| verify(&any).ok()), self.names) {
                     (None, _) => Err(error),
                     (Some(verified), AcceptedServerNames::TargetOrInstaller) => Ok(verified),
-                    (Some(_), AcceptedServerNames::TargetOnly) => {
-                        Err(rustls::Error::General(INSTALLER_CERT_ERROR.to_owned()))
-                    }
+                    (Some(_), AcceptedServerNames::TargetOnly) => Err(rustls::Error::General(
+                        UNEXPECTED_INSTALLER_CERT_MESSAGE.to_owned(),
+                    )),
                 }
             }
             verified => verified,

@@ -62,7 +62,7 @@ impl ConfigAcceptanceTimes {
 
 /// The facts from which the agent decides whether the system clock is wrong.
 #[derive(Debug, Clone, Default)]
-pub struct ClockEvidence {
+pub struct ClockCheckInputs {
     /// The system clock, in Unix milliseconds.
     pub now_ms: i64,
     /// When the newest config generation was accepted.
@@ -76,7 +76,7 @@ pub struct ClockEvidence {
 }
 
 /// Returns the reason why the system clock must be wrong, or `None` if the time is plausible.
-pub fn find_clock_problem(evidence: &ClockEvidence) -> Option<String> {
+pub fn find_clock_problem(evidence: &ClockCheckInputs) -> Option<String> {
     let today = format_date(evidence.now_ms);
     if let Some((from, until)) = evidence.ca_validity {
         let (from_ms, until_ms) = (from.saturating_mul(1000), until.saturating_mul(1000));
@@ -178,7 +178,7 @@ pub fn advance_if_behind(
 
 /// For a machine without a config: advances the clock, if necessary, to the time from which its
 /// enrolment certificates are valid.
-pub fn advance_for_certificates<'a>(
+pub fn advance_clock_to_certificate_validity<'a>(
     certificates: impl Iterator<Item = &'a str>,
 ) -> Result<Option<ClockAdjustment>, AdvanceClockError> {
     advance_clock(now_ms(), [], latest_not_before(certificates))
@@ -238,12 +238,12 @@ mod tests {
         })
     }
 
-    fn plausible_evidence() -> ClockEvidence {
-        ClockEvidence {
+    fn plausible_evidence() -> ClockCheckInputs {
+        ClockCheckInputs {
             now_ms: NOW,
             newest_config: accepted_at(NOW - YEAR / 2),
             ca_validity: Some(((NOW - YEAR / 2) / 1000, (NOW + 5 * YEAR) / 1000)),
-            ..ClockEvidence::default()
+            ..ClockCheckInputs::default()
         }
     }
 
@@ -285,7 +285,7 @@ mod tests {
     fn clock_is_wrong_outside_ca_validity_or_before_the_last_config() {
         assert_eq!(find_clock_problem(&plausible_evidence()), None);
         let at = |now_ms| {
-            find_clock_problem(&ClockEvidence {
+            find_clock_problem(&ClockCheckInputs {
                 now_ms,
                 ..plausible_evidence()
             })
@@ -294,7 +294,7 @@ mod tests {
         assert!(at(NOW - YEAR).contains("CA is only valid from"));
         assert!(at(NOW + 6 * YEAR).contains("CA expired on"));
         let newest = accepted_at(NOW + YEAR);
-        let behind = find_clock_problem(&ClockEvidence {
+        let behind = find_clock_problem(&ClockCheckInputs {
             newest_config: newest,
             ..plausible_evidence()
         })
@@ -312,7 +312,7 @@ mod tests {
                 client_ms: Some(NOW),
             };
             let authority = Some(((NOW - 2 * YEAR) / 1000, (NOW + 8 * YEAR) / 1000));
-            find_clock_problem(&ClockEvidence {
+            find_clock_problem(&ClockCheckInputs {
                 now_ms,
                 newest_config: Some(accepted),
                 ca_validity: authority,
@@ -348,7 +348,7 @@ mod tests {
                 client_ms: there_ms,
             });
             assert!(
-                find_clock_problem(&ClockEvidence {
+                find_clock_problem(&ClockCheckInputs {
                     newest_config: newest,
                     ..plausible_evidence()
                 })
@@ -385,7 +385,7 @@ mod tests {
             from_ms: 0,
             to_ms: NOW,
         });
-        let diagnosis = find_clock_problem(&ClockEvidence {
+        let diagnosis = find_clock_problem(&ClockCheckInputs {
             adjustment: raised,
             ..plausible_evidence()
         })
@@ -394,7 +394,7 @@ mod tests {
             diagnosis.contains("1970-01-01") && diagnosis.contains("2025-11-21"),
             "{diagnosis}"
         );
-        let confirmed = ClockEvidence {
+        let confirmed = ClockCheckInputs {
             adjustment: raised,
             synchronized: true,
             ..plausible_evidence()

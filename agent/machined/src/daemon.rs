@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
-use machine_node::host::clock::{is_synchronized, last_saved_time_ms};
+use machine_node::host::clock::{is_synchronized, timesyncd_saved_time_ms};
 use machine_node::host::journal::JournalReader;
 use machine_node::host::systemd::Systemd;
 use machine_node::host::{devices, image};
@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, ApiContext, AuditLog, MaintenanceOutcome};
+use crate::api::{self, ApiContext, AuditLog, MaintenanceModeOutcome};
 use crate::clock::{self, ClockAdjustment};
 use crate::fallback::CrashingSettingsFallback;
 use crate::identity::ApiCertificateRenewer;
@@ -71,8 +71,8 @@ pub async fn run() -> anyhow::Result<()> {
     let Some(ledger) = opened.await else {
         return Ok(());
     };
-    let ledger = Arc::new(ledger.with_image(image::running_image_versions()));
-    let mut clock_adjustment = advance_clock(&ledger, last_saved_time_ms());
+    let ledger = Arc::new(ledger.with_running_image_versions(image::running_image_versions()));
+    let mut clock_adjustment = advance_clock(&ledger, timesyncd_saved_time_ms());
     let audit = AuditLog::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
 
     tokio::spawn(report_missing_drivers(Arc::clone(&board)));
@@ -97,8 +97,8 @@ pub async fn run() -> anyhow::Result<()> {
         .await?;
         listener = Some(socket);
         match ended {
-            MaintenanceOutcome::Stopped => return Ok(()),
-            MaintenanceOutcome::Enrolled { generation } => {
+            MaintenanceModeOutcome::Stopped => return Ok(()),
+            MaintenanceModeOutcome::Enrolled { generation } => {
                 clock_adjustment = advance_clock(&ledger, None).or(clock_adjustment);
                 boot::write_to_consoles(&format!(
                     "machined: config accepted as generation {generation}"
@@ -158,9 +158,9 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
     let server_tls = Arc::clone(&identity.server_tls);
     let boot_conditions = trial::upgrade_failed_condition()
         .into_iter()
-        .chain(not_wiped::not_wiped_condition());
+        .chain(not_wiped::disks_not_wiped_condition());
     board.set_conditions(ConditionSource::Boot, boot_conditions.collect());
-    if let Some(version) = trial::version_kept_unchecked() {
+    if let Some(version) = trial::version_kept_without_health_checks() {
         let message = "the new OS version was kept without health checks, because the boot loader could not count the boot attempt; check that the boot partition is writable";
         board.emit_event("upgrade", format!("version {version}"), message);
     }
@@ -209,7 +209,9 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         watch: ConditionMonitor::new(journal, clock_adjustment),
         fallback: CrashingSettingsFallback::new(
             Arc::clone(&ledger),
-            ledger.image().map(|image| image.kubernetes),
+            ledger
+                .running_image_versions()
+                .map(|image| image.kubernetes),
         ),
         minors: MinorVersionTracker::default(),
     };
@@ -313,7 +315,7 @@ async fn retry_until_stopped<T, E: std::error::Error>(
 // Must run before any certificate is signed or verified, because both depend on the date.
 fn advance_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<ClockAdjustment> {
     match clock::advance_if_behind(
-        ledger.generation_or_newest(0).ok().as_deref(),
+        ledger.generation_or_newest_if_zero(0).ok().as_deref(),
         synchronized_ms,
     ) {
         Ok(clock_adjustment) => {

@@ -10,12 +10,13 @@ use machine_config::{ComponentKind, KubernetesVersion, MachineConfig};
 use machine_node::boot::boot_id;
 use machine_node::conditions::{Condition, ConditionKind};
 use machine_node::ledger::{ConfigEntry, Ledger};
-use machine_plan::extra_settings::{ExtraSettingsHistory, WorkingExtraSettings};
+use machine_plan::extra_settings::{ExtraSettingsHistory, LastGoodExtraSettings};
 use machine_plan::observed::{
-    ComponentCrashLoop, ComponentUptime, ObservedExtraSettings, ObservedState, SettingsTrials,
+    ComponentCrashLoop, ComponentUptime, ExtraSettingsTrialProgress, ObservedExtraSettings,
+    ObservedState,
 };
 use machine_plan::stages::advance_settings_trials;
-use machine_plan::trial_rules::{TrialEvidence, TrialTimeouts};
+use machine_plan::trial_rules::{TrialCheckResult, TrialTimeouts};
 use machine_plan::verdict::ReconcilePlan;
 
 use crate::watch::CrashingComponent;
@@ -26,7 +27,7 @@ pub struct CrashingSettingsFallback {
     kubernetes_version: Option<KubernetesVersion>,
     /// The ledger's record at the end of the last reconcile pass.
     record: ExtraSettingsHistory,
-    trials: SettingsTrials,
+    trials: ExtraSettingsTrialProgress,
     /// The zero point of the times in `trials`.
     started: Instant,
 }
@@ -44,7 +45,7 @@ impl CrashingSettingsFallback {
             record: stored.unwrap_or_else(|| create_initial_record(&ledger, kubernetes_version)),
             ledger,
             kubernetes_version,
-            trials: SettingsTrials::default(),
+            trials: ExtraSettingsTrialProgress::default(),
             started: Instant::now(),
         }
     }
@@ -111,7 +112,7 @@ impl CrashingSettingsFallback {
             waits.filter(|(component, up)| !self.settings_have_worked(**component, up.generation));
         let left = |up: &ComponentUptime| {
             TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS.time_until_decision(
-                &TrialEvidence::Passing,
+                &TrialCheckResult::Passing,
                 now.duration_since(self.started + up.since),
             )
         };
@@ -119,7 +120,7 @@ impl CrashingSettingsFallback {
     }
 
     /// Collects the input of the `settings` stage.
-    pub fn observe_settings(
+    pub fn observe_extra_settings(
         &self,
         entry: &ConfigEntry,
         loops: &[CrashingComponent],
@@ -139,7 +140,7 @@ impl CrashingSettingsFallback {
         };
         ObservedExtraSettings {
             history: self.record.clone(),
-            active: WorkingExtraSettings::new(generation, self.kubernetes_version),
+            active: LastGoodExtraSettings::new(generation, self.kubernetes_version),
             crash_loops: ComponentKind::ALL
                 .into_iter()
                 .filter_map(crash_loop)
@@ -163,7 +164,7 @@ impl CrashingSettingsFallback {
 
     fn settings_have_worked(&self, component: ComponentKind, generation: u64) -> bool {
         self.record.ran.get(component.binary_name())
-            == Some(&WorkingExtraSettings::new(
+            == Some(&LastGoodExtraSettings::new(
                 generation,
                 self.kubernetes_version,
             ))
@@ -178,7 +179,7 @@ impl CrashingSettingsFallback {
     ) -> Option<Arc<ConfigEntry>> {
         let working = self.record.ran.get(component.binary_name())?.generation;
         self.ledger
-            .generation_or_newest(working)
+            .generation_or_newest_if_zero(working)
             .ok()
             .filter(|_| working != generation)
     }
@@ -190,7 +191,7 @@ impl CrashingSettingsFallback {
         generation: u64,
     ) -> MachineConfig {
         let fallback = self.fallback_generation(component, generation);
-        config.with_component_extras_from(
+        config.with_component_extra_settings_from(
             component,
             fallback.as_ref().map(|entry| &entry.bundle.config),
         )
@@ -207,7 +208,7 @@ fn create_initial_record(
     let mut extras = ExtraSettingsHistory::default();
     let current = ledger.active_config().map(|entry| entry.generation.clone());
     if let Some(generation) = current.filter(|one| one.boot_id != boot_id()) {
-        let working = WorkingExtraSettings::new(generation.number, kubernetes_version);
+        let working = LastGoodExtraSettings::new(generation.number, kubernetes_version);
         let all = ComponentKind::ALL
             .map(|component| (component.binary_name().to_owned(), working.clone()));
         extras.ran = all.into();

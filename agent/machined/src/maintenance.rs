@@ -20,7 +20,7 @@ use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, AuditLog, EnrolmentAuthMethod, MaintenanceOutcome};
+use crate::api::{self, AuditLog, EnrolmentAuthMethod, MaintenanceModeOutcome};
 use crate::clock;
 use crate::status::StatusBoard;
 
@@ -34,7 +34,7 @@ pub async fn run_until_machine_has_config(
     audit: AuditLog,
     board: Arc<StatusBoard>,
     stop: CancellationToken,
-) -> anyhow::Result<MaintenanceOutcome> {
+) -> anyhow::Result<MaintenanceModeOutcome> {
     let dir = Path::new(installer_image::INSTALLER_IMAGE_DIR);
     let previous = Arc::clone(&board);
     let report: EventSink = Arc::new(move |object, message| {
@@ -42,7 +42,7 @@ pub async fn run_until_machine_has_config(
     });
     let installer =
         installer_image::install_source_paths(dir).map(|source| Installer::new(source, report));
-    let settings = installer_image::read_operator_settings(dir);
+    let settings = installer_image::read_embedded_installer_settings(dir);
     let settings = settings.unwrap_or_else(|error| {
         boot::write_to_consoles(&format!("machined: {error:#}"));
         Default::default()
@@ -73,7 +73,7 @@ async fn wait_for_config(
     board: Arc<StatusBoard>,
     installer: Option<RunningInstaller>,
     stop: CancellationToken,
-) -> anyhow::Result<MaintenanceOutcome> {
+) -> anyhow::Result<MaintenanceModeOutcome> {
     let has_enrolment = matches!(anchor, EnrolmentAuthMethod::Credential(_));
     if let Some(RunningInstaller {
         installer,
@@ -108,7 +108,7 @@ async fn wait_for_config(
             // already has a config.
             done.cancel();
             enrolled.await?;
-            Ok(MaintenanceOutcome::Enrolled { generation })
+            Ok(MaintenanceModeOutcome::Enrolled { generation })
         }
     }
 }
@@ -200,7 +200,7 @@ fn choose_trust_anchor(
         .with_context(|| format!("cannot use {description}"))?;
     if let EnrolmentAuthMethod::Credential(own) = &anchor {
         let certificates = own.client_ca_pem.iter().chain([&own.certificate_pem]);
-        match clock::advance_for_certificates(certificates.map(String::as_str)) {
+        match clock::advance_clock_to_certificate_validity(certificates.map(String::as_str)) {
             Ok(None) => {}
             Ok(Some(adjustment)) => tracing::warn!(
                 "advanced the clock from {} to {}, the creation time of {description}",

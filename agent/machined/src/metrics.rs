@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use machine_node::host::pressure::ResourcePressure;
-use machine_plan::mirror::status::{MemberState, MirrorStatus};
+use machine_plan::mirror::status::{MirrorStatus, RaidMemberState};
 use machine_plan::observed::Probe;
 use machine_plan::rollout::{MachineUpgradeState, Rollout};
 use prometheus_client::collector::Collector;
@@ -346,7 +346,7 @@ fn raid_metrics(mirror: &MirrorStatus) -> [Metric; 2] {
         let labels = vec![("array", array.volume.name().to_owned())];
         in_sync.push((
             labels.clone(),
-            number(array.count(MemberState::InSync) as u64),
+            number(array.count(RaidMemberState::InSync) as u64),
         ));
         progress.extend(
             array
@@ -468,7 +468,7 @@ mod tests {
         let mirror = MirrorStatus {
             arrays: vec![ObservedArray {
                 volume: SystemVolume::State,
-                members: [MemberState::InSync, MemberState::Rebuilding]
+                members: [RaidMemberState::InSync, RaidMemberState::Rebuilding]
                     .map(member)
                     .into(),
                 sync_percent: Some(25),

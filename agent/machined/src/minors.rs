@@ -7,7 +7,7 @@ use machine_node::etcd::data::EtcdDataDir;
 use machine_node::ledger::{Ledger, LedgerError};
 use machine_plan::minor_versions::{PinnedVersions, upgraded_api_server_health};
 use machine_plan::snapshot::SnapshotMinorVersions;
-use machine_plan::trial_rules::TrialEvidence;
+use machine_plan::trial_rules::TrialCheckResult;
 
 use crate::status::{ReconcilePass, StatusBoard};
 
@@ -22,12 +22,13 @@ pub struct MinorVersionTracker {
 impl MinorVersionTracker {
     /// Takes missing minor versions from etcd's data, before etcd starts on that data. This applies
     /// after the state partition was wiped, and after a snapshot was restored on a new machine.
-    pub async fn adopt_etcd_data_versions(
+    pub async fn restore_minor_versions_from_etcd_data(
         &mut self,
         ledger: &Ledger,
         board: &StatusBoard,
     ) -> Result<(), LedgerError> {
-        let (Some(entry), Some(image)) = (ledger.active_config(), ledger.image()) else {
+        let (Some(entry), Some(image)) = (ledger.active_config(), ledger.running_image_versions())
+        else {
             return Ok(());
         };
         let config = &entry.bundle.config;
@@ -41,7 +42,7 @@ impl MinorVersionTracker {
         {
             return Ok(());
         }
-        let Some(modified) = EtcdDataDir::default().idle_since() else {
+        let Some(modified) = EtcdDataDir::default().last_write_time_if_unused() else {
             return Ok(());
         };
         let versions = match self.scanned {
@@ -83,7 +84,7 @@ impl MinorVersionTracker {
             && !observed.host.on_trial
             && matches!(
                 upgraded_api_server_health(&pass.desired, observed, &pass.plan),
-                TrialEvidence::Failing(_)
+                TrialCheckResult::Failing(_)
             );
         self.api_server_failing_since =
             is_failing.then(|| self.api_server_failing_since.unwrap_or_else(Instant::now));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use machine_node::boot;
 use machine_node::ledger::{Ledger, RespondingPeers};
 use machine_node::network::reachability;
-use machine_plan::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
+use machine_plan::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 
 use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
@@ -40,7 +40,7 @@ pub async fn confirm_or_revert_network_changes(
         // Wait before probing: a reply over the old network would refresh the kernel's cached state
         // for that network.
         if !TrialTimeouts::NETWORK_CONFIG_TIMEOUTS
-            .time_until_decision(&TrialEvidence::Passing, started.elapsed())
+            .time_until_decision(&TrialCheckResult::Passing, started.elapsed())
             .is_zero()
         {
             continue;

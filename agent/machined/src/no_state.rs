@@ -90,7 +90,7 @@ fn mount_failure_condition(mount_point: &str, log: Vec<String>) -> Condition {
     let log = log.iter().skip(skip);
     Condition {
         log: log
-            .map(|line| machine_node::host::journal::truncate_to_line(line, 200))
+            .map(|line| machine_node::host::journal::to_truncated_single_line(line, 200))
             .collect(),
         ..Condition::new(ConditionKind::StateUnreadable, mount_point, message)
             .with_next_step(next_step)

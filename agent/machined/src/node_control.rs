@@ -23,8 +23,8 @@ use machine_node::ledger::Ledger;
 use machine_plan::desired::ETCD_UNIT;
 use machine_plan::observed::Probe;
 
-use crate::api::ServiceState;
-use crate::api::control::ServiceControl;
+use crate::api::SystemdUnitState;
+use crate::api::control::SystemdServiceControl;
 use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
 
@@ -69,26 +69,26 @@ pub struct RealNodeControl {
 }
 
 impl RealNodeControl {
-    async fn service_state(&self, name: &str) -> anyhow::Result<ServiceState> {
+    async fn service_state(&self, name: &str) -> anyhow::Result<SystemdUnitState> {
         match self.systemd.unit_state(name).await {
-            Probe::Seen(unit) => Ok(ServiceState {
+            Probe::Seen(unit) => Ok(SystemdUnitState {
                 name: name.to_owned(),
                 active_state: unit.active_state,
                 sub_state: unit.sub_state,
                 result: unit.result,
                 restarts: unit.restarts,
             }),
-            Probe::Absent => Ok(ServiceState {
+            Probe::Absent => Ok(SystemdUnitState {
                 name: name.to_owned(),
-                ..ServiceState::default()
+                ..SystemdUnitState::default()
             }),
             Probe::Unreadable(why) => Err(anyhow!("cannot read the state of unit {name}: {why}")),
         }
     }
 }
 
-impl ServiceControl for RealNodeControl {
-    fn list_services(&self) -> BoxFuture<'_, anyhow::Result<Vec<ServiceState>>> {
+impl SystemdServiceControl for RealNodeControl {
+    fn list_services(&self) -> BoxFuture<'_, anyhow::Result<Vec<SystemdUnitState>>> {
         async {
             let states = MANAGED_SERVICES.iter().map(|name| self.service_state(name));
             futures_util::future::join_all(states)

@@ -29,7 +29,10 @@ use crate::status::{MachineStatus, ReconcilePass, StageStatus, StageVerdict, Sta
 use crate::wake::WakeSignal;
 use crate::watch::ConditionMonitor;
 use crate::watchdog::ReconcilerWatchdog;
-use pace::{SETTLED_PAUSE, process_cpu_time, settled_pause, unsettled_pause};
+use pace::{
+    CONVERGED_PASS_INTERVAL, pass_interval_when_converged, pass_interval_while_converging,
+    process_cpu_time,
+};
 
 /// The reconcile loop, which makes the machine match its config.
 pub struct Reconciler {
@@ -87,7 +90,7 @@ impl Reconciler {
             self.revert_expired_tries();
             if let Err(error) = self
                 .minors
-                .adopt_etcd_data_versions(&self.ledger, &self.board)
+                .restore_minor_versions_from_etcd_data(&self.ledger, &self.board)
                 .await
             {
                 // A reconcile pass would start the wrong versions on the data.
@@ -99,7 +102,7 @@ impl Reconciler {
                 continue;
             }
             let Some(entry) = self.ledger.active_config() else {
-                self.sleep_or_wake(SETTLED_PAUSE).await;
+                self.sleep_or_wake(CONVERGED_PASS_INTERVAL).await;
                 continue;
             };
             history.passes += 1;
@@ -125,7 +128,7 @@ impl Reconciler {
         let condition = Condition::new(kind, "ledger", message);
         self.board
             .set_conditions(ConditionSource::Reconciler, vec![condition]);
-        self.sleep_or_wake(SETTLED_PAUSE).await;
+        self.sleep_or_wake(CONVERGED_PASS_INTERVAL).await;
     }
 
     /// Observes, plans and acts once. Returns the pause before the next pass, or `None` if the next pass must start at once.
@@ -151,12 +154,14 @@ impl Reconciler {
         let failed = outcomes.iter().any(|outcome| outcome.failure.is_some());
         // systemd refuses jobs during a shutdown. That is not a fault to report.
         if failed && self.node.is_shutting_down().await {
-            tokio::time::sleep(SETTLED_PAUSE).await;
+            tokio::time::sleep(CONVERGED_PASS_INTERVAL).await;
             return None;
         }
         let stages = stage_statuses(&plan, &outcomes);
         self.emit_stage_changes(&history.stages, &stages);
-        let settled = plan.is_settled().then(|| settled_pause(&observed));
+        let settled = plan
+            .is_settled()
+            .then(|| pass_interval_when_converged(&observed));
         let pass = ReconcilePass {
             observed,
             desired,
@@ -178,8 +183,9 @@ impl Reconciler {
         if inputs_changed || (changed && !failed) {
             return None;
         }
-        let pause =
-            settled.unwrap_or_else(|| unsettled_pause(history.idle_passes, wall_time, cpu_time));
+        let pause = settled.unwrap_or_else(|| {
+            pass_interval_while_converging(history.idle_passes, wall_time, cpu_time)
+        });
         history.idle_passes = if settled.is_some() {
             0
         } else {
@@ -213,7 +219,7 @@ impl Reconciler {
 
     /// The time until an unconfirmed config in try mode is reverted.
     fn try_time_left(&self) -> Option<Duration> {
-        let (_, milliseconds) = self.ledger.pending_try_and_remaining_ms()?;
+        let (_, milliseconds) = self.ledger.try_mode_generation_and_remaining_ms()?;
         Some(Duration::from_millis(milliseconds + 1))
     }
 
@@ -236,8 +242,11 @@ impl Reconciler {
         let desired = self.desired_state(entry, secrets, &facts, cache);
         let mut observed = Box::pin(self.node.observe(entry, &desired, &facts)).await;
         let loops = self.watch.find_crash_loops(&desired, &observed).await;
-        observed.extra_settings =
-            Some(self.fallback.observe_settings(entry, loops, Instant::now()));
+        observed.extra_settings = Some(self.fallback.observe_extra_settings(
+            entry,
+            loops,
+            Instant::now(),
+        ));
         if let Some(pins) = &mut observed.version_pins {
             pins.api_server_failing_for = self.minors.api_server_failing_for();
         }
@@ -285,7 +294,7 @@ impl Reconciler {
                 until_ms: one.until_ms,
             })
             .collect();
-        let desired = Arc::new(desired.with_dropped_objects(&earlier));
+        let desired = Arc::new(desired.with_objects_removed_from_config(&earlier));
         *cached_inputs = Some((inputs, Arc::clone(&desired)));
         desired
     }
@@ -380,7 +389,7 @@ impl Reconciler {
     }
 
     fn revert_expired_tries(&self) {
-        match self.ledger.mark_expired_tries() {
+        match self.ledger.mark_expired_try_generations_reverted() {
             Ok(expired) => {
                 for number in expired {
                     let previous = self
@@ -490,7 +499,7 @@ fn stage_statuses(plan: &ReconcilePlan, outcomes: &[StageOutcome]) -> Vec<StageS
             next_step,
             io_error: failed.and_then(NodeError::io_kind),
             unapplied_object: failed
-                .and_then(NodeError::unapplied_object)
+                .and_then(NodeError::object_that_failed_to_apply)
                 .map(str::to_owned),
         }
     };

@@ -18,13 +18,13 @@ use machine_node::kube::{KubeApi, KubeClient, KubeError};
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{ReleaseCache, ReleaseCacheWriter, RolloutClient};
-use machine_plan::rollout::{LeaderMonitor, Rollout, RolloutPhase};
+use machine_plan::rollout::{LeaderLivenessTracker, Rollout, RolloutPhase};
 use tokio::task::JoinSet;
 
 use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
-use lead::LeaderTerm;
-use trust::RecordVerifier;
+use lead::RolloutLeaderState;
+use trust::RolloutRecordVerifier;
 
 /// How often to poll the rollout record while machines are being upgraded.
 const ACTIVE_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -52,9 +52,9 @@ pub struct RolloutController {
 /// restart.
 #[derive(Default)]
 struct RolloutTaskState {
-    follower: LeaderMonitor,
-    verifier: RecordVerifier,
-    term: Option<LeaderTerm>,
+    follower: LeaderLivenessTracker,
+    verifier: RolloutRecordVerifier,
+    term: Option<RolloutLeaderState>,
     fetching: JoinSet<anyhow::Result<()>>,
     /// The error of the last attempt to fetch the release from another control plane.
     fetch_error: Option<String>,
@@ -102,7 +102,7 @@ impl RolloutController {
             let pause = match self.board.rollout().filter(|last| last.needs_leader()) {
                 Some(open)
                     if open.phase == RolloutPhase::Running
-                        || open.unavailable_machines().next().is_some() =>
+                        || open.machines_being_upgraded().next().is_some() =>
                 {
                     ACTIVE_POLL_INTERVAL
                 }
@@ -172,7 +172,7 @@ impl RolloutController {
         let written = if rollout.leader == name {
             let term = state
                 .term
-                .insert(term.unwrap_or_else(|| LeaderTerm::new(&rollout)));
+                .insert(term.unwrap_or_else(|| RolloutLeaderState::new(&rollout)));
             term.run_pass(
                 self,
                 &client,
@@ -184,7 +184,7 @@ impl RolloutController {
             .await
         } else if state.follower.should_take_over(&revision, now) {
             let old_leader = std::mem::replace(&mut rollout.leader, name.to_owned());
-            record::seal_and_write_record(&client, &rollout, Some(&revision))
+            record::sign_and_write_record(&client, &rollout, Some(&revision))
                 .await
                 .inspect(|()| {
                     self.board.emit_event(

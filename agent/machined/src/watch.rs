@@ -106,7 +106,7 @@ impl ConditionMonitor {
             crash_loops: &self.crash_loops,
             etcd_downtime,
             clock: &self.clock_evidence(ledger, entry),
-            version_mismatch: ledger.version_mismatch(&entry.bundle.config),
+            kubernetes_version_mismatch: ledger.kubernetes_version_mismatch(&entry.bundle.config),
             config: &entry.bundle.config,
             endpoint: &entry.bundle.config.control_plane_endpoint().to_string(),
             rejected_settings: &rejected,
@@ -300,14 +300,14 @@ impl ConditionMonitor {
         )
     }
 
-    fn clock_evidence(&self, ledger: &Ledger, entry: &ConfigEntry) -> clock::ClockEvidence {
+    fn clock_evidence(&self, ledger: &Ledger, entry: &ConfigEntry) -> clock::ClockCheckInputs {
         let secrets = entry.bundle.secrets.as_ref();
         let ca =
             secrets.and_then(|s| machine_pki::inspect_certificate(&s.machine_ca.certificate).ok());
-        clock::ClockEvidence {
+        clock::ClockCheckInputs {
             now_ms: now_ms(),
             newest_config: ledger
-                .generation_or_newest(0)
+                .generation_or_newest_if_zero(0)
                 .ok()
                 .map(|e| ConfigAcceptanceTimes::from_generation(&e.generation)),
             ca_validity: ca.map(|facts| (facts.not_before, facts.not_after)),

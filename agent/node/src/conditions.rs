@@ -4,7 +4,7 @@
 //! The identifiers are a public interface. docs/operations/conditions.md lists each one with its
 //! meaning and remedy, and a test checks that the page matches this list.
 
-use crate::host::journal::truncate_to_line;
+use crate::host::journal::to_truncated_single_line;
 
 /// The maximum length of a condition's message on the console, in characters.
 const MAX_CONSOLE_MESSAGE_CHARS: usize = 300;
@@ -280,7 +280,7 @@ impl Condition {
             "machined: {} {}: {}\nmachined:   next: {}",
             self.kind.identifier(),
             self.object,
-            truncate_to_line(&self.message, MAX_CONSOLE_MESSAGE_CHARS),
+            to_truncated_single_line(&self.message, MAX_CONSOLE_MESSAGE_CHARS),
             self.next_step
         );
         for line in &self.log {

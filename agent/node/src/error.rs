@@ -93,7 +93,7 @@ impl NodeError {
     }
 
     /// The kind and name of the Kubernetes object that could not be applied.
-    pub fn unapplied_object(&self) -> Option<&str> {
+    pub fn object_that_failed_to_apply(&self) -> Option<&str> {
         match self {
             Self::Apply { object, .. } => Some(object),
             _ => None,

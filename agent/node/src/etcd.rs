@@ -155,7 +155,9 @@ fn parse_health_response(response: &str) -> Probe<()> {
         return Probe::Seen(());
     }
     let summary = [first, body.trim()].join(" ");
-    Probe::Unreadable(crate::host::journal::truncate_to_line(&summary, 300))
+    Probe::Unreadable(crate::host::journal::to_truncated_single_line(
+        &summary, 300,
+    ))
 }
 
 #[cfg(test)]

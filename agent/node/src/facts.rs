@@ -92,7 +92,7 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
         nameservers: upstream_dns_servers(),
         seed_network: NetworkSettings::default(),
         memory: total_memory_kb(),
-        kernel_arguments: cmdline::has_config_arguments(),
+        kernel_arguments: cmdline::has_arguments_from_machine_config(),
         swap: crate::storage::swap::is_swap_active(),
         resolv_conf_stub: true,
     }

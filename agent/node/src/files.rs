@@ -9,7 +9,7 @@ use machine_pki::Secret;
 use machine_plan::digest::digest;
 use machine_plan::files::RenderedFile;
 use machine_plan::observed::{ObservedFile, Probe};
-use machine_plan::render::{ETCD_DATA_DIR, HOSTS_MARKER};
+use machine_plan::render::{ETCD_DATA_DIR, MANAGED_HOSTS_TOML_HEADER};
 
 use super::NodeError;
 use crate::durable;
@@ -32,7 +32,7 @@ pub fn probe_digest_and_mode(path: &str) -> Probe<ObservedFile> {
 
 /// Expands a path pattern with at most one `*`, which matches within one path component. The
 /// returned paths do not necessarily exist.
-pub fn expand_pattern(pattern: &str) -> Vec<String> {
+pub fn expand_path_glob(pattern: &str) -> Vec<String> {
     let Some((before, after)) = pattern.split_once('*') else {
         return vec![pattern.to_owned()];
     };
@@ -52,11 +52,11 @@ pub fn expand_pattern(pattern: &str) -> Vec<String> {
 }
 
 /// Whether this is a containerd `hosts.toml` that the agent did not write.
-pub fn is_foreign_hosts_toml(path: &str) -> bool {
+pub fn is_unmanaged_containerd_hosts_toml(path: &str) -> bool {
     let has_marker = || {
-        let mut start = [0; HOSTS_MARKER.len()];
+        let mut start = [0; MANAGED_HOSTS_TOML_HEADER.len()];
         let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut start));
-        read.is_ok() && start == HOSTS_MARKER.as_bytes()
+        read.is_ok() && start == MANAGED_HOSTS_TOML_HEADER.as_bytes()
     };
     path.ends_with("/hosts.toml") && !has_marker()
 }
@@ -150,7 +150,7 @@ pub fn write_per_boot_note(path: &Path, text: &str) -> Result<(), NodeError> {
 }
 
 /// Empties a note, so that it still exists but no longer matches any expected content.
-pub fn blank_per_boot_note(path: &Path) -> Result<(), NodeError> {
+pub fn truncate_per_boot_note(path: &Path) -> Result<(), NodeError> {
     write_per_boot_note(path, "")
 }
 
@@ -194,7 +194,7 @@ mod tests {
         }
         std::fs::create_dir(scratch.path().join("registry.example")).unwrap();
         let found = |shape: &str| {
-            let mut found = expand_pattern(&format!("{root}/{shape}"));
+            let mut found = expand_path_glob(&format!("{root}/{shape}"));
             found.sort();
             let prefix = format!("{root}/");
             let short = found.iter().map(|path| path.replacen(&prefix, "", 1));
@@ -214,13 +214,17 @@ mod tests {
         for (name, text, expected) in [
             ("hosts.toml", spegel, true),
             ("hosts.toml", "", true),
-            ("hosts.toml", &format!("{HOSTS_MARKER}{spegel}"), false),
+            (
+                "hosts.toml",
+                &format!("{MANAGED_HOSTS_TOML_HEADER}{spegel}"),
+                false,
+            ),
             ("proxy.env", "", false),
         ] {
             let path = folder.path().join(name);
             durable::write_atomically(&path, text.as_bytes(), 0o644).unwrap();
             assert_eq!(
-                is_foreign_hosts_toml(path.to_str().unwrap()),
+                is_unmanaged_containerd_hosts_toml(path.to_str().unwrap()),
                 expected,
                 "{text}"
             );

@@ -316,7 +316,7 @@ fn summarize_readyz(response: &str) -> String {
     let hooks = response.lines().filter_map(|line| line.strip_prefix("[-]"));
     let names: Vec<_> = hooks.filter_map(|hook| hook.split(' ').next()).collect();
     if names.is_empty() {
-        crate::host::journal::truncate_to_line(response, 300)
+        crate::host::journal::to_truncated_single_line(response, 300)
     } else {
         format!(
             "the API server has failing readiness checks: {}",

@@ -186,7 +186,7 @@ impl Ledger {
         etcd::remove_orphaned_snapshots(directory);
         let (entries, mut unreadable, newest) = entry::read_all(directory)?;
         let (pins, problem) = image::read_pins_or_report_damage(directory);
-        let copy_is_behind = problem.is_none() && image::pin_file_copies_differ(directory);
+        let copy_is_behind = problem.is_none() && image::version_pin_file_copies_differ(directory);
         unreadable.extend(problem.map(|why| (u64::MAX, why)));
         let inner = Mutex::new(Inner {
             entries,
@@ -236,7 +236,7 @@ impl Ledger {
 
     /// Returns the active config generation, if there is one.
     pub fn active_config(&self) -> Option<Arc<ConfigEntry>> {
-        active::current(&self.lock().entries, &(self.clock)()).cloned()
+        active::active_config_entry(&self.lock().entries, &(self.clock)()).cloned()
     }
 
     /// Returns the generations that were active before the current one, oldest first.
@@ -245,7 +245,10 @@ impl Ledger {
     }
 
     /// Returns the generation with this number, or the newest readable generation if `number` is 0.
-    pub fn generation_or_newest(&self, number: u64) -> Result<Arc<ConfigEntry>, LedgerError> {
+    pub fn generation_or_newest_if_zero(
+        &self,
+        number: u64,
+    ) -> Result<Arc<ConfigEntry>, LedgerError> {
         let inner = self.lock();
         let found = match number {
             0 => inner.entries.last(),
@@ -322,12 +325,16 @@ impl Ledger {
         let now = (self.clock)();
         let in_network_trial =
             || active::pending_network_trial(&inner.entries, &now).map(|(number, _)| number);
-        let pending = active::pending_try(&inner.entries, &now).or_else(in_network_trial);
+        let pending = active::try_mode_generation(&inner.entries, &now).or_else(in_network_trial);
         let pending = pending.ok_or(LedgerError::NoTry)?;
         if let Some(requested) = generation.filter(|g| *g != pending) {
             return Err(LedgerError::OtherTry { pending, requested });
         }
-        self.track_write_failure(entry::write_marker(&self.directory, pending, "confirmed"))?;
+        self.track_write_failure(entry::write_generation_state_marker(
+            &self.directory,
+            pending,
+            "confirmed",
+        ))?;
         entry::update_entry_in_memory(&mut inner.entries, pending, |e| e.confirmed = true);
         Ok(pending)
     }
@@ -342,17 +349,21 @@ impl Ledger {
     /// that is then active, or 0 if there is none.
     pub fn mark_generation_reverted(&self, number: u64) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
-        self.track_write_failure(entry::write_marker(&self.directory, number, "reverted"))?;
+        self.track_write_failure(entry::write_generation_state_marker(
+            &self.directory,
+            number,
+            "reverted",
+        ))?;
         entry::update_entry_in_memory(&mut inner.entries, number, |e| e.reverted = true);
-        let current = active::current(&inner.entries, &(self.clock)());
+        let current = active::active_config_entry(&inner.entries, &(self.clock)());
         Ok(current.map_or(0, |e| e.generation.number))
     }
 
     /// Returns the generation that is in `try` mode, and the milliseconds until it is rolled back
     /// automatically.
-    pub fn pending_try_and_remaining_ms(&self) -> Option<(u64, u64)> {
+    pub fn try_mode_generation_and_remaining_ms(&self) -> Option<(u64, u64)> {
         let (inner, now) = (self.lock(), (self.clock)());
-        let number = active::pending_try(&inner.entries, &now)?;
+        let number = active::try_mode_generation(&inner.entries, &now)?;
         let entry = inner
             .entries
             .iter()
@@ -362,12 +373,16 @@ impl Ledger {
 
     /// Marks expired `try` generations as reverted and returns their numbers. The mark is only
     /// informational: an expired generation is inactive even without it.
-    pub fn mark_expired_tries(&self) -> Result<Vec<u64>, LedgerError> {
+    pub fn mark_expired_try_generations_reverted(&self) -> Result<Vec<u64>, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
-        let expired = active::unmarked_expired_tries(&inner.entries, &now);
+        let expired = active::expired_try_generations_to_mark_reverted(&inner.entries, &now);
         for number in &expired {
-            self.track_write_failure(entry::write_marker(&self.directory, *number, "reverted"))?;
+            self.track_write_failure(entry::write_generation_state_marker(
+                &self.directory,
+                *number,
+                "reverted",
+            ))?;
             entry::update_entry_in_memory(&mut inner.entries, *number, |e| e.reverted = true);
         }
         Ok(expired)
@@ -381,7 +396,7 @@ impl Ledger {
         by: String,
         peers: RespondingPeers,
     ) -> Result<u64, LedgerError> {
-        let old = self.generation_or_newest(number)?;
+        let old = self.generation_or_newest_if_zero(number)?;
         let submission = ConfigSubmission {
             expected,
             ..ConfigSubmission::new(old.text.expose().to_owned(), old.bundle.clone(), by)
@@ -420,8 +435,9 @@ impl Ledger {
 
     fn prune(&self, inner: &mut Inner) {
         let now = (self.clock)();
-        let current = active::current(&inner.entries, &now).map(|e| e.generation.number);
-        let fallback = active::last_confirmed(&inner.entries, &now);
+        let current =
+            active::active_config_entry(&inner.entries, &now).map(|e| e.generation.number);
+        let fallback = active::last_confirmed_generation(&inner.entries, &now);
         while inner.entries.len() > MAX_GENERATIONS {
             let number = inner.entries[0].generation.number;
             if Some(number) == current || Some(number) == fallback {

@@ -37,11 +37,11 @@ pub struct Node {
     /// member finds the members.
     endpoint: Arc<kube::KubeApi>,
     endpoint_monitor: endpoint::EndpointMonitor,
-    api_probes: api_access::PendingApiProbes,
+    api_probes: api_access::BackgroundApiServerProbes,
     etcd: etcd::cluster::EtcdClient,
     etcd_data: etcd::data::EtcdDataDir,
-    etcd_history: etcd::memory::InMemoryEtcdHistory,
-    locked_secrets: locked_secrets::LockedSecretsScanner,
+    etcd_history: etcd::memory::EtcdReconcilerState,
+    locked_secrets: locked_secrets::UndecryptableSecretsScanner,
     pub(crate) operations: Arc<OperationStore>,
     /// When the agent last restarted kubelet or replaced a static pod other than etcd, in Unix
     /// seconds.
@@ -70,11 +70,11 @@ impl Node {
             ledger,
             endpoint: Arc::default(),
             endpoint_monitor: endpoint::EndpointMonitor::default(),
-            api_probes: api_access::PendingApiProbes::default(),
+            api_probes: api_access::BackgroundApiServerProbes::default(),
             etcd: etcd::cluster::EtcdClient::default(),
             etcd_data: data,
-            etcd_history: etcd::memory::InMemoryEtcdHistory::default(),
-            locked_secrets: locked_secrets::LockedSecretsScanner::default(),
+            etcd_history: etcd::memory::EtcdReconcilerState::default(),
+            locked_secrets: locked_secrets::UndecryptableSecretsScanner::default(),
             operations,
             last_restart: AtomicI64::new(0),
         }

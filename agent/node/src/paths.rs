@@ -36,10 +36,10 @@ pub fn path_under_state_mount(mount: &Path, path: &str) -> PathBuf {
     mount.join(path.trim_start_matches("/var/"))
 }
 
-pub(crate) fn note_path(name: &str) -> PathBuf {
+pub(crate) fn per_boot_note_path(name: &str) -> PathBuf {
     Path::new(PER_BOOT_NOTES_DIR).join(name)
 }
 
 pub(crate) fn unit_note_path(unit: &str) -> PathBuf {
-    note_path("units").join(unit)
+    per_boot_note_path("units").join(unit)
 }

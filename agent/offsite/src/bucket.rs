@@ -12,7 +12,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use object_store::{BackoffConfig, RetryConfig};
 
-use crate::connect::StorageConnector;
+use crate::connect::S3Connector;
 use crate::request::S3HttpClient;
 
 /// How many times one request is retried. Together with the retry timeout, retries last two to
@@ -29,7 +29,7 @@ const MAX_PART_ATTEMPTS: usize = 8;
 const PART_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The clients and the URL for accessing the S3 bucket that stores backups.
-pub struct Bucket {
+pub struct S3BucketClients {
     /// The `object_store` client for operations on objects.
     pub store: AmazonS3,
     /// The HTTP client for S3 requests that `object_store` does not support.
@@ -39,10 +39,10 @@ pub struct Bucket {
 }
 
 /// Creates the clients for the configured S3 bucket. No request is sent yet.
-pub fn create_bucket_clients(store: &S3Target) -> anyhow::Result<Bucket> {
+pub fn create_bucket_clients(store: &S3Target) -> anyhow::Result<S3BucketClients> {
     let location = &store.place;
     let client = S3HttpClient {
-        connector: StorageConnector::new(store)?,
+        connector: S3Connector::new(store)?,
         credential: Arc::new(AwsCredential {
             key_id: store.access_key.clone(),
             secret_key: store.secret_key.expose().to_owned(),
@@ -82,7 +82,7 @@ pub fn create_bucket_clients(store: &S3Target) -> anyhow::Result<Bucket> {
         })
         .with_http_connector(client.clone())
         .build();
-    Ok(Bucket {
+    Ok(S3BucketClients {
         store: built.context("invalid S3 endpoint or bucket settings")?,
         client,
         url,

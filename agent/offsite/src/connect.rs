@@ -28,24 +28,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_PROXY_RESPONSE_BYTES: usize = 8192;
 
 /// A connection to the storage, which may use TLS and may go through a proxy.
-pub trait StorageStream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> StorageStream for T {}
+pub trait S3Connection: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> S3Connection for T {}
 
 /// Opens connections to the S3 endpoint, using the machine's trusted CAs and proxy.
 #[derive(Clone)]
-pub struct StorageConnector {
+pub struct S3Connector {
     tls: Arc<ClientConfig>,
     proxy: Option<Uri>,
 }
 
 // `Debug` is not derived, because the proxy's URL may contain a password.
-impl std::fmt::Debug for StorageConnector {
+impl std::fmt::Debug for S3Connector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StorageConnector")
+        f.write_str("S3Connector")
     }
 }
 
-impl StorageConnector {
+impl S3Connector {
     /// Creates a connector that trusts the system's CAs and those in the config, and uses the
     /// config's proxy.
     pub fn new(store: &S3Target) -> anyhow::Result<Self> {
@@ -80,14 +80,14 @@ impl StorageConnector {
     }
 
     /// Opens a connection to the host in the URL, with TLS if the scheme is `https`.
-    pub async fn open_connection(&self, uri: &Uri) -> anyhow::Result<Box<dyn StorageStream>> {
+    pub async fn open_connection(&self, uri: &Uri) -> anyhow::Result<Box<dyn S3Connection>> {
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(uri)).await;
         opened.context("timed out after 30 s while connecting to the S3 storage")?
     }
 
-    async fn connect(&self, uri: &Uri) -> anyhow::Result<Box<dyn StorageStream>> {
+    async fn connect(&self, uri: &Uri) -> anyhow::Result<Box<dyn S3Connection>> {
         let (host, port) = host_and_port(uri)?;
-        let stream: Box<dyn StorageStream> = match &self.proxy {
+        let stream: Box<dyn S3Connection> = match &self.proxy {
             None => Box::new(
                 TcpStream::connect((host.as_str(), port))
                     .await
@@ -103,9 +103,9 @@ impl StorageConnector {
 
     async fn start_tls(
         &self,
-        stream: Box<dyn StorageStream>,
+        stream: Box<dyn S3Connection>,
         host: String,
-    ) -> anyhow::Result<Box<dyn StorageStream>> {
+    ) -> anyhow::Result<Box<dyn S3Connection>> {
         let name = ServerName::try_from(host.clone())?;
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
@@ -119,13 +119,13 @@ impl StorageConnector {
         proxy: &Uri,
         host: &str,
         port: u16,
-    ) -> anyhow::Result<Box<dyn StorageStream>> {
+    ) -> anyhow::Result<Box<dyn S3Connection>> {
         let (proxy_host, proxy_port) = host_and_port(proxy)?;
         let stream = TcpStream::connect((proxy_host.as_str(), proxy_port)).await;
         let stream = stream.with_context(|| {
             format!("cannot connect to the proxy {proxy_host}:{proxy_port} for the backup upload")
         })?;
-        let mut stream: Box<dyn StorageStream> = Box::new(stream);
+        let mut stream: Box<dyn S3Connection> = Box::new(stream);
         match proxy.scheme_str() {
             Some("http") => {}
             Some("https") => stream = self.start_tls(stream, proxy_host.clone()).await?,

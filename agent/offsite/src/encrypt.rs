@@ -96,7 +96,7 @@ impl UploadPartReader {
 
 #[expect(
     deprecated,
-    reason = "most users still have X25519 keys, which are not post-quantum; a config warning tells them so"
+    reason = "age deprecates X25519 recipients because they are not post-quantum, but most users still have them; config validation warns about them"
 )]
 fn parse_recipient(text: &str) -> anyhow::Result<Box<dyn Recipient>> {
     if let Ok(key) = text.parse::<age::x25519::Recipient>() {

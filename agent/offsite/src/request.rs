@@ -23,7 +23,7 @@ use object_store::client::{
 use tokio::sync::Notify;
 use url::{Position, Url};
 
-use crate::connect::StorageConnector;
+use crate::connect::S3Connector;
 
 /// How long a request may make no progress. A 100 kbit/s link can send the kernel's buffered data
 /// within this time.
@@ -36,7 +36,7 @@ const BODY_CHUNK_SIZE: usize = 64 << 10;
 #[derive(Clone)]
 pub struct S3HttpClient {
     /// Opens the connection for each request.
-    pub connector: StorageConnector,
+    pub connector: S3Connector,
     /// The access key that signs the requests.
     pub credential: Arc<AwsCredential>,
     /// The S3 region, which is part of each request's signature.

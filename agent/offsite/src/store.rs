@@ -11,7 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::bucket::{self, Bucket};
+use crate::bucket::{self, S3BucketClients};
 use crate::encrypt::UploadPartReader;
 use crate::upload;
 
@@ -80,7 +80,7 @@ fn cancellation(seconds: u64) -> anyhow::Result<impl Future<Output = String>> {
 
 /// Deletes the oldest backups beyond the retention count. Only objects directly under this
 /// cluster's prefix that are named like backups are considered.
-async fn prune(bucket: &Bucket, store: &S3Target) -> anyhow::Result<()> {
+async fn prune(bucket: &S3BucketClients, store: &S3Target) -> anyhow::Result<()> {
     if store.place.keep == 0 {
         return Ok(());
     }

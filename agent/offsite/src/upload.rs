@@ -16,7 +16,7 @@ use object_store::{
 };
 use serde::Deserialize;
 
-use crate::bucket::{Bucket, PartRetryPolicy};
+use crate::bucket::{PartRetryPolicy, S3BucketClients};
 use crate::encrypt::UploadPartReader;
 use crate::store::report_progress;
 
@@ -27,7 +27,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Uploads a backup and returns whether the bucket has versioning enabled. The upload is aborted
 /// when `cancelled` resolves with a reason.
 pub async fn upload_object(
-    bucket: &Bucket,
+    bucket: &S3BucketClients,
     object_path: &Path,
     mut parts: UploadPartReader,
     cancelled: impl Future<Output = String>,
@@ -112,7 +112,11 @@ async fn upload_parts(
 
 /// Checks that the object exists with the expected length. Returns `false` if that cannot be
 /// checked, as with a write-only key; the upload's response must then be trusted.
-async fn verify_uploaded(bucket: &Bucket, object_path: &Path, length: u64) -> anyhow::Result<bool> {
+async fn verify_uploaded(
+    bucket: &S3BucketClients,
+    object_path: &Path,
+    length: u64,
+) -> anyhow::Result<bool> {
     match bucket.store.head(object_path).await {
         Ok(metadata) => {
             let size = metadata.size;
@@ -144,7 +148,10 @@ struct IncompleteUpload {
 
 /// Aborts incomplete multipart uploads that earlier attempts left for this backup. They do not
 /// appear in object listings.
-async fn abort_incomplete_uploads(bucket: &Bucket, object_path: &Path) -> anyhow::Result<()> {
+async fn abort_incomplete_uploads(
+    bucket: &S3BucketClients,
+    object_path: &Path,
+) -> anyhow::Result<()> {
     let request = http::Request::builder()
         .method(Method::GET)
         .uri(format!("{}?prefix={object_path}&uploads=", bucket.url))

@@ -32,7 +32,7 @@ pub struct EnrolmentCode([u8; CODE_LENGTH]);
 
 /// The party that sends a proof of knowing the enrolment code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProofSender {
+pub enum EnrolmentProofSender {
     /// The operator's client, `machinectl`.
     Client,
     /// The machine that shows the code on its console.
@@ -114,7 +114,7 @@ impl EnrolmentCode {
     /// Returns the HMAC with which `side` proves that it knows the code. `exporter` is the TLS
     /// session's exported keying material, which binds the proof to that session.
     #[must_use]
-    pub fn compute_proof(&self, side: ProofSender, exporter: &[u8]) -> [u8; 32] {
+    pub fn compute_proof(&self, side: EnrolmentProofSender, exporter: &[u8]) -> [u8; 32] {
         let tag = hmac::sign(&self.hmac_key(), &proof_message(side, exporter));
         let mut proof = [0_u8; 32];
         proof.copy_from_slice(tag.as_ref());
@@ -124,7 +124,7 @@ impl EnrolmentCode {
     /// Whether `proof` is the valid proof of `side` for this TLS session. The comparison takes
     /// constant time.
     #[must_use]
-    pub fn verify_proof(&self, side: ProofSender, exporter: &[u8], proof: &[u8]) -> bool {
+    pub fn verify_proof(&self, side: EnrolmentProofSender, exporter: &[u8], proof: &[u8]) -> bool {
         hmac::verify(&self.hmac_key(), &proof_message(side, exporter), proof).is_ok()
     }
 
@@ -136,10 +136,10 @@ impl EnrolmentCode {
 
 /// Returns the message that a proof authenticates. It includes the sender's role, so that one
 /// side's proof cannot be replayed as the other's.
-fn proof_message(side: ProofSender, exporter: &[u8]) -> Vec<u8> {
+fn proof_message(side: EnrolmentProofSender, exporter: &[u8]) -> Vec<u8> {
     let domain: &[u8] = match side {
-        ProofSender::Client => b"machined enrolment client\0",
-        ProofSender::Machine => b"machined enrolment machine\0",
+        EnrolmentProofSender::Client => b"machined enrolment client\0",
+        EnrolmentProofSender::Machine => b"machined enrolment machine\0",
     };
     [domain, exporter].concat()
 }

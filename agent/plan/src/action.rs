@@ -16,7 +16,7 @@ use crate::files::RenderedFile;
 use crate::maintenance_lock::{MaintenanceLock, ObservedLock};
 use crate::membership::{EtcdMembershipRecord, MemberId};
 use crate::minor_versions::PinnedVersions;
-use crate::observed::{ControlPlaneStopLevel, PodRoute};
+use crate::observed::{PodRoute, StoppedControlPlanePods};
 use crate::render::{LeafSpec, NodePatch, ObjectRemovedFromConfig, UserEditableObject};
 
 /// A single change to the machine or its cluster.
@@ -307,7 +307,7 @@ pub enum Action {
         /// The ID of the operation that this action is part of.
         order: String,
         /// The group of static pods to stop.
-        pods: ControlPlaneStopLevel,
+        pods: StoppedControlPlanePods,
         /// The paths of the static pod manifests to remove.
         manifests: Vec<String>,
     },

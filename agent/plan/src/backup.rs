@@ -106,7 +106,7 @@ impl Serialize for ObservedBackups {
     /// Also writes `run` and `last_end`, from the latest run of either kind, for clients that know
     /// only those fields.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let started = |runs: &LatestBackupRuns| runs.last.as_ref().map(|run| run.began);
+        let started = |runs: &LatestBackupRuns| runs.last.as_ref().map(|run| run.uptime_at_start);
         let last = if started(&self.upload_runs) > started(&self.backup_runs) {
             &self.upload_runs
         } else {
@@ -135,7 +135,8 @@ pub struct LatestBackupRuns {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRun {
     /// When the run started, in seconds since boot.
-    pub began: u64,
+    #[serde(rename = "began")]
+    pub uptime_at_start: u64,
     /// The result of the run, or `None` while it is in progress.
     pub ended: Option<BackupRunResult>,
 }
@@ -217,7 +218,9 @@ fn is_backup_due(
     now: ClockAndUptime,
 ) -> bool {
     if let Some(run) = &observed.backup_runs.last {
-        let since = now.uptime.saturating_sub(Duration::from_secs(run.began));
+        let since = now
+            .uptime
+            .saturating_sub(Duration::from_secs(run.uptime_at_start));
         let pause = match &run.ended {
             None => BACKUP_TIMEOUT + STARTUP_DELAY,
             Some(end) if end.early => STARTUP_DELAY,
@@ -270,9 +273,9 @@ fn is_upload_due(observed: &ObservedBackups, now: ClockAndUptime) -> bool {
     let took = Duration::from_secs(end.took);
     let since = now
         .uptime
-        .saturating_sub(Duration::from_secs(last.began) + took);
+        .saturating_sub(Duration::from_secs(last.uptime_at_start) + took);
     let retry_due = end.unsent.is_some() && since >= RETRY_DELAY.max(took / 2);
-    retry_due || taken.is_some_and(|run| run.began > last.began)
+    retry_due || taken.is_some_and(|run| run.uptime_at_start > last.uptime_at_start)
 }
 
 /// Returns the time elapsed since `then`, or `None` if `then` is in the future because a clock was

@@ -24,7 +24,7 @@ const ENTRY_SUFFIX: &str = ".conf";
 
 /// The kernel argument that separates the kernel image's own arguments from those that the config
 /// adds.
-pub const CONFIG_ARGS_MARKER: &str = "machined.arguments";
+pub const CONFIG_KERNEL_ARGS_SEPARATOR: &str = "machined.arguments";
 
 /// Whether a boot entry is known to be good, or how many boot attempts it has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum BootEntryStatus {
 /// before must respond again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ReachablePeers {
+pub struct GatewayAndPeerReachability {
     /// Whether an IPv4 gateway responded.
     pub ipv4: bool,
     /// Whether an IPv6 gateway responded.
@@ -75,7 +75,7 @@ pub struct BootEntry {
     /// The kernel image and arguments to boot.
     pub target: BootTarget,
     /// The gateways and peers that must respond for the trial boot to pass.
-    pub reachable_peers: ReachablePeers,
+    pub reachable_peers: GatewayAndPeerReachability,
 }
 
 impl BootEntry {
@@ -83,7 +83,7 @@ impl BootEntry {
     pub fn new_trial_entry(
         entries: &[Self],
         target: BootTarget,
-        reachable_peers: ReachablePeers,
+        reachable_peers: GatewayAndPeerReachability,
     ) -> Self {
         let number = entries.iter().map(|entry| entry.number).max();
         Self {
@@ -154,7 +154,7 @@ impl BootEntry {
                 version: line("# version:").and_then(|version| version.parse().ok()),
                 arguments: line("options ").map(str::to_owned),
             },
-            reachable_peers: ReachablePeers {
+            reachable_peers: GatewayAndPeerReachability {
                 ipv4: reachable_peers("ipv4"),
                 ipv6: reachable_peers("ipv6"),
                 control_plane: reachable_peers("control-plane"),
@@ -266,7 +266,7 @@ pub fn last_good_config_kernel_args<'a>(entries: &'a [BootEntry], image: &str) -
         |entry: &&BootEntry| entry.status == BootEntryStatus::Good && entry.target.image == image;
     let newest = entries.iter().filter(kept).max_by_key(|entry| entry.number);
     let arguments = newest.and_then(|entry| entry.target.arguments.as_deref());
-    let added = arguments.and_then(|arguments| arguments.split_once(CONFIG_ARGS_MARKER));
+    let added = arguments.and_then(|arguments| arguments.split_once(CONFIG_KERNEL_ARGS_SEPARATOR));
     added.map_or("", |(_, added)| added.trim())
 }
 
@@ -292,13 +292,13 @@ mod tests {
 
     #[test]
     fn boot_entry_round_trips_and_its_file_name_counts_boot_attempts() {
-        let peers = ReachablePeers {
+        let peers = GatewayAndPeerReachability {
             ipv4: true,
             ipv6: false,
             control_plane: true,
         };
         let version = Some("1.2.0".parse().unwrap());
-        let arguments = Some(format!("quiet {CONFIG_ARGS_MARKER} a=1"));
+        let arguments = Some(format!("quiet {CONFIG_KERNEL_ARGS_SEPARATOR} a=1"));
         let entry = BootEntry::new_trial_entry(
             &[],
             BootTarget {
@@ -354,7 +354,7 @@ mod tests {
         let second = BootEntry::new_trial_entry(
             std::slice::from_ref(&entry),
             boot_target("EFI/Linux/machined-1.1.0.efi"),
-            ReachablePeers::default(),
+            GatewayAndPeerReachability::default(),
         );
         assert_eq!(second.number, 2);
         for (name, text) in [
@@ -370,13 +370,13 @@ mod tests {
     #[test]
     fn last_good_kernel_args_come_from_the_newest_good_entry_of_the_same_image() {
         let with = |entries: &[BootEntry], added: &str| {
-            let arguments =
-                (!added.is_empty()).then(|| format!("quiet {CONFIG_ARGS_MARKER} {added}"));
+            let arguments = (!added.is_empty())
+                .then(|| format!("quiet {CONFIG_KERNEL_ARGS_SEPARATOR} {added}"));
             let what = BootTarget {
                 arguments,
                 ..boot_target("a")
             };
-            BootEntry::new_trial_entry(entries, what, ReachablePeers::default())
+            BootEntry::new_trial_entry(entries, what, GatewayAndPeerReachability::default())
         };
         let good = with(&[], "a=1 b").marked_good();
         let bad = with(std::slice::from_ref(&good), "c").marked_failed();
@@ -393,12 +393,16 @@ mod tests {
 
     #[test]
     fn newest_boot_entry_that_has_not_failed_is_booted() {
-        let old = BootEntry::new_trial_entry(&[], boot_target("a"), ReachablePeers::default())
-            .marked_good();
+        let old = BootEntry::new_trial_entry(
+            &[],
+            boot_target("a"),
+            GatewayAndPeerReachability::default(),
+        )
+        .marked_good();
         let new = BootEntry::new_trial_entry(
             std::slice::from_ref(&old),
             boot_target("b"),
-            ReachablePeers::default(),
+            GatewayAndPeerReachability::default(),
         );
         assert_eq!(next_entry_to_boot(&[old.clone(), new.clone()]), Some(&new));
         assert_eq!(
@@ -409,7 +413,7 @@ mod tests {
         let other = BootEntry::new_trial_entry(
             &[old.clone(), new.clone()],
             boot_target("b"),
-            ReachablePeers::default(),
+            GatewayAndPeerReachability::default(),
         )
         .marked_good();
         assert_eq!(

@@ -163,7 +163,7 @@ pub fn check_kubernetes_version(
     }
     let upgraded = configured.minor() < proposed.minor()
         && image
-            .and_then(|image| pins.version_mismatch(new, image))
+            .and_then(|image| pins.kubernetes_version_mismatch(new, image))
             .is_none();
     let problems = if upgraded {
         minor_upgrade_problems(text.as_bytes(), configured, proposed)
@@ -221,7 +221,7 @@ pub fn check_same_cas(old: &ConfigBundle, new: &ConfigBundle) -> Result<(), Conf
 
 /// Refuses key changes that would make Kubernetes Secrets in etcd unreadable or service account
 /// tokens invalid. An encryption key may be added if there was none.
-pub fn check_key_changes(
+pub fn check_encryption_and_signing_keys(
     old: &ConfigBundle,
     new: &ConfigBundle,
     try_mode: bool,

@@ -40,7 +40,7 @@ pub const VIRTUAL_IP_UNIT: &str = "keepalived.service";
 
 /// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
 /// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
-/// only if it starts with [`render::HOSTS_MARKER`].
+/// only if it starts with [`render::MANAGED_HOSTS_TOML_HEADER`].
 pub const MANAGED_PATH_PATTERNS: [&str; 24] = [
     render::TRUSTED_CAS_FILE,
     render::MODULE_PARAMETERS_FILE,
@@ -254,7 +254,7 @@ impl DesiredState {
     /// Adds the cluster objects to remove because only this machine's earlier configs contained
     /// them. `earlier` is ordered oldest first.
     #[must_use]
-    pub fn with_dropped_objects(mut self, earlier: &[EarlierConfig<'_>]) -> Self {
+    pub fn with_objects_removed_from_config(mut self, earlier: &[EarlierConfig<'_>]) -> Self {
         self.objects.dropped = if self.role.is_control_plane() {
             render::objects_removed_from_config(earlier, &self.objects.wanted)
         } else {

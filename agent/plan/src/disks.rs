@@ -94,7 +94,7 @@ impl DiskContents {
         matches!(self, Self::Installation | Self::DamagedInstallation)
     }
 
-    pub(crate) fn is_free(&self) -> bool {
+    pub(crate) fn is_empty_or_unfinished_install(&self) -> bool {
         matches!(self, Self::Empty | Self::UnfinishedInstall)
     }
 }
@@ -152,7 +152,7 @@ impl fmt::Display for DisplaySize {
 
 /// The reason why no disk was selected, with a hint for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DiskRefusal {
+pub struct DiskSelectionError {
     /// The problem, followed by a list of the machine's disks.
     pub reason: String,
     /// A hint on how to fix the problem.
@@ -164,12 +164,14 @@ pub struct DiskRefusal {
 pub fn choose_install_disk<'a>(
     disks: &'a [Disk],
     selector: &DiskSelector,
-) -> Result<&'a Disk, DiskRefusal> {
+) -> Result<&'a Disk, DiskSelectionError> {
     let refusal = |why: String, next: &str| Err(refusal_with_disk_list(disks, &why, next));
     let usable = |disk: &&Disk| disk.unusable.is_none() && disk.bytes >= MIN_INSTALL_DISK_BYTES;
     let disk = if selector.is_empty() {
         // Without a selector, never pick a USB drive or a disk that contains data.
-        let free = |disk: &&Disk| usable(disk) && !disk.usb && disk.contents.is_free();
+        let free = |disk: &&Disk| {
+            usable(disk) && !disk.usb && disk.contents.is_empty_or_unfinished_install()
+        };
         let free: Vec<&Disk> = disks.iter().filter(free).collect();
         match free.as_slice() {
             [disk] => *disk,
@@ -209,7 +211,7 @@ pub fn choose_install_disk<'a>(
         );
         return refusal(why, "choose another disk");
     }
-    if !disk.contents.is_free() && !selector.has_serial_or_wwn() {
+    if !disk.contents.is_empty_or_unfinished_install() && !selector.has_serial_or_wwn() {
         let why = format!("install disk {} is not empty: {}", disk.path, disk.contents);
         return refusal(
             why,
@@ -233,7 +235,7 @@ pub enum VolumeLocation<'a> {
 pub fn locate_volume<'a>(
     disks: &'a [Disk],
     wanted: &DataVolume,
-) -> Result<VolumeLocation<'a>, DiskRefusal> {
+) -> Result<VolumeLocation<'a>, DiskSelectionError> {
     let disk = find_single_disk(disks, &wanted.disk)?;
     // A volume's disk has exactly one partition. On a disk with more, a system partition's name
     // belongs to an OS installation and not to a volume.
@@ -250,7 +252,9 @@ pub fn locate_volume<'a>(
         wanted.erase && wanted.disk.has_serial_or_wwn() && !disk.contents.is_installation();
     let why = match disk.unusable {
         Some(why) => why.to_owned(),
-        None if disk.contents.is_free() || may_erase => return Ok(VolumeLocation::ToCreate(disk)),
+        None if disk.contents.is_empty_or_unfinished_install() || may_erase => {
+            return Ok(VolumeLocation::ToCreate(disk));
+        }
         None => format!("the disk is not empty: {}", disk.contents),
     };
     let next = match disk.contents {
@@ -280,7 +284,7 @@ const SELECT_DISK_HINT: &str =
 pub(crate) fn find_single_disk<'a>(
     disks: &'a [Disk],
     selector: &DiskSelector,
-) -> Result<&'a Disk, DiskRefusal> {
+) -> Result<&'a Disk, DiskSelectionError> {
     let matching: Vec<&Disk> = disks
         .iter()
         .filter(|disk| matches_selector(selector, disk))
@@ -308,14 +312,14 @@ fn join_paths(disks: &[&Disk]) -> String {
     paths.join(" and ")
 }
 
-pub(crate) fn refusal_with_disk_list(disks: &[Disk], why: &str, next: &str) -> DiskRefusal {
+pub(crate) fn refusal_with_disk_list(disks: &[Disk], why: &str, next: &str) -> DiskSelectionError {
     let list: Vec<String> = disks.iter().map(|disk| format!("\n  {disk}")).collect();
     let list = if list.is_empty() {
         " No disk was detected on this machine; a driver may be missing.".to_owned()
     } else {
         format!(" Disks on this machine:{}", list.concat())
     };
-    DiskRefusal {
+    DiskSelectionError {
         reason: format!("{why}.{list}"),
         hint: next.to_owned(),
     }

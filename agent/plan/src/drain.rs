@@ -121,7 +121,7 @@ impl DrainTracker {
     }
 
     /// Whether the drain is done with the pods, so that only volumes are left to wait for.
-    pub fn pods_are_done(&self, now: Duration) -> bool {
+    pub fn all_pods_gone_or_timed_out(&self, now: Duration) -> bool {
         self.pods.iter().all(|(pod, state)| match state {
             EvictionState::Accepted { at } => now >= *at + self.limits.pod_stop_timeout(pod.grace),
             EvictionState::NotTried | EvictionState::Refused(_) => false,
@@ -219,7 +219,7 @@ impl DrainTracker {
 
     fn summary(&self, drain: &DrainProgress) -> Option<String> {
         let error = self.api_error.as_ref().map(|(_, error)| error);
-        if !drain.is_over() {
+        if !drain.is_finished_or_timed_out() {
             return error
                 .map(|error| format!("a Kubernetes API request failed, retrying: {error}"));
         }

@@ -8,7 +8,7 @@ use crate::observed::Probe;
 
 /// The status that an etcd member reports about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct MemberStatus {
+pub struct ReportedEtcdMemberStatus {
     /// The member's etcd version.
     pub version: String,
     /// The size of the member's database file in bytes.
@@ -34,7 +34,7 @@ pub struct ObservedMember {
     pub member: EtcdMember,
     /// The status that the member reported. `Absent` if a member of another cluster answers at its
     /// address.
-    pub told: Probe<MemberStatus>,
+    pub told: Probe<ReportedEtcdMemberStatus>,
     /// The alarms that are active for this member, such as "NOSPACE" or "CORRUPT".
     pub alarms: Vec<String>,
 }
@@ -45,7 +45,8 @@ pub struct ObservedEtcdCluster {
     /// Every member that appears in any member list.
     pub members: Vec<ObservedMember>,
     /// The active alarms that belong to no current member.
-    pub alarms_left: Vec<(MemberId, String)>,
+    #[serde(rename = "alarms_left")]
+    pub stale_alarms: Vec<(MemberId, String)>,
     /// The result of a quorum read, which shows whether etcd can serve requests.
     pub read: Probe<()>,
     /// The maintenance lock, if any machine holds it.
@@ -70,7 +71,7 @@ pub const NOSPACE_ALARM: &str = "NOSPACE";
 /// The fragmentation percentage at which defragmenting a member is worth the pause in service.
 pub const DEFRAG_THRESHOLD_PERCENT: u64 = 40;
 
-impl MemberStatus {
+impl ReportedEtcdMemberStatus {
     /// Returns the percentage of the database file that is unused.
     pub fn fragmentation_percent(&self) -> u64 {
         let unused = self.db_bytes.saturating_sub(self.db_bytes_in_use);
@@ -81,12 +82,12 @@ impl MemberStatus {
 
     /// Whether the database file has reached 90% of its quota. etcd raises its alarm slightly below
     /// the quota, before a write that would not fit.
-    pub const fn is_nearly_full(&self) -> bool {
+    pub const fn is_db_file_near_quota(&self) -> bool {
         self.db_bytes / 9 >= self.quota() / 10
     }
 
     /// Whether the database file has reached half of its quota.
-    pub const fn is_at_least_half_full(&self) -> bool {
+    pub const fn is_db_at_least_half_of_quota(&self) -> bool {
         self.db_bytes >= self.quota() / 2
     }
 
@@ -112,7 +113,7 @@ impl ObservedEtcdCluster {
     }
 
     /// Returns every problem with the etcd cluster, each with a suggested next step.
-    pub fn findings(&self) -> Vec<EtcdProblem> {
+    pub fn find_problems(&self) -> Vec<EtcdProblem> {
         let mut findings = Vec::new();
         let mut add_finding =
             |cause: String, next: String| findings.push(EtcdProblem { cause, next });
@@ -177,7 +178,7 @@ impl ObservedEtcdCluster {
                 );
             }
         }
-        for (id, alarm) in &self.alarms_left {
+        for (id, alarm) in &self.stale_alarms {
             if *id == CLUSTER_WIDE_ALARM_MEMBER_ID {
                 add_finding(
                     format!(
@@ -201,7 +202,7 @@ impl ObservedEtcdCluster {
 
     /// Returns notes that are not problems: advice on the number of voters, and who holds the
     /// maintenance lock.
-    pub fn voter_advice_and_lock_note(&self) -> Vec<String> {
+    pub fn informational_notes(&self) -> Vec<String> {
         let lock_note = self
             .maintenance_lock
             .seen()
@@ -236,13 +237,13 @@ impl ObservedEtcdCluster {
     pub fn has_nospace_alarm(&self) -> bool {
         let is_nospace = |alarm: &String| alarm == NOSPACE_ALARM;
         let members = self.members.iter().flat_map(|observed| &observed.alarms);
-        let orphaned = self.alarms_left.iter().map(|(_, alarm)| alarm);
+        let orphaned = self.stale_alarms.iter().map(|(_, alarm)| alarm);
         members.chain(orphaned).any(is_nospace)
     }
 
     /// Returns why an alarm should not be disarmed yet, or `None` if its cause or its member no
     /// longer exists.
-    pub fn disarm_refusal(&self, id: MemberId, alarm: &str) -> Option<String> {
+    pub fn reason_not_to_disarm_alarm(&self, id: MemberId, alarm: &str) -> Option<String> {
         if id == CLUSTER_WIDE_ALARM_MEMBER_ID {
             return Some(format!(
                 "the {alarm} alarm concerns all etcd members, and the agent cannot verify that its cause is resolved"
@@ -251,11 +252,13 @@ impl ObservedEtcdCluster {
         let observed = self.members.iter().find(|m| m.member.id == id)?;
         let name = observed.member.display_name();
         match (alarm, &observed.told) {
-            (NOSPACE_ALARM, Probe::Seen(status)) if status.is_nearly_full() => Some(format!(
-                "the database of etcd member {name} uses {} of {} bytes: run machinectl etcd defrag first; if that frees too little, increase quota-backend-bytes",
-                status.db_bytes,
-                status.quota()
-            )),
+            (NOSPACE_ALARM, Probe::Seen(status)) if status.is_db_file_near_quota() => {
+                Some(format!(
+                    "the database of etcd member {name} uses {} of {} bytes: run machinectl etcd defrag first; if that frees too little, increase quota-backend-bytes",
+                    status.db_bytes,
+                    status.quota()
+                ))
+            }
             (NOSPACE_ALARM, Probe::Seen(_)) => None,
             (NOSPACE_ALARM, _) => Some(format!(
                 "cannot check the database size, because etcd member {name} is not responding"

@@ -11,7 +11,7 @@ pub struct ExtraSettingsHistory {
     /// The format version of the stored record, which the ledger sets.
     pub version: u32,
     /// The last settings with which each component ran successfully, by component name.
-    pub ran: BTreeMap<String, WorkingExtraSettings>,
+    pub ran: BTreeMap<String, LastGoodExtraSettings>,
     /// The settings with which each component crashed, by component name.
     pub refused: BTreeMap<String, CrashingExtraSettings>,
 }
@@ -26,14 +26,14 @@ impl ExtraSettingsHistory {
 
 /// Identifies the extra settings with which a component ran successfully.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkingExtraSettings {
+pub struct LastGoodExtraSettings {
     /// The config generation that contained the settings.
     pub generation: u64,
     /// The image's Kubernetes version at the time. Another version may reject the same settings.
     pub kubernetes: Option<String>,
 }
 
-impl WorkingExtraSettings {
+impl LastGoodExtraSettings {
     /// Creates a record for `generation` and the running image's Kubernetes version.
     pub fn new(generation: u64, image: Option<KubernetesVersion>) -> Self {
         Self {

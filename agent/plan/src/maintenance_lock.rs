@@ -240,7 +240,7 @@ pub fn check_downtime_allowed<'a>(
     members: &[EtcdMember],
     maintenance_lock: &'a Probe<ObservedLock>,
 ) -> Result<LockStatus<'a>, DowntimeRefusal> {
-    if let Some(why) = membership::downtime_refusal(members, own) {
+    if let Some(why) = membership::reason_not_to_stop_member(members, own) {
         let others_unreachable = !members.iter().all(EtcdMember::is_responding);
         return Err(DowntimeRefusal::QuorumAtRisk {
             why,
@@ -266,7 +266,7 @@ pub fn check_downtime_allowed<'a>(
 
 /// Returns the purpose to store in this machine's lock. If the machine already holds the lock in
 /// order to leave etcd, that purpose overrides `wanted`.
-pub fn purpose_unless_already_leaving(
+pub fn lock_purpose_to_store(
     wanted: LockPurpose,
     own: MemberId,
     existing: Option<&ObservedLock>,
@@ -285,7 +285,7 @@ pub fn purpose_unless_already_leaving(
 /// Returns why etcd member `id` must not be removed while another member holds the lock in order to
 /// leave. That member may disappear at any moment, so the rest must form a quorum without both.
 /// Returns `None` if the removal is safe or no other member is leaving.
-pub fn removal_refusal_during_leave(
+pub fn reason_not_to_remove_while_another_leaves(
     members: &[EtcdMember],
     id: MemberId,
     maintenance_lock: Option<&MaintenanceLock>,
@@ -304,7 +304,7 @@ pub fn removal_refusal_during_leave(
         }
     };
     let members: Vec<_> = members.iter().map(mark_leaver_down).collect();
-    let why = membership::removal_refusal(&members, id)?;
+    let why = membership::reason_not_to_remove_member(&members, id)?;
     Some(format!("{}, and {why}", leaver.describe_holder()))
 }
 

@@ -163,7 +163,7 @@ impl EtcdMembershipRecord {
 
     /// Returns the record with `boot` stored as the boot in which the member was added.
     #[must_use]
-    pub fn with_added_in_boot(self, boot: &str) -> Self {
+    pub fn with_boot_id_when_added(self, boot: &str) -> Self {
         Self {
             boot: Some(boot.to_owned()),
             ..self
@@ -197,7 +197,7 @@ pub fn count_total_and_responding_voters(members: &[EtcdMember]) -> (usize, usiz
 /// Returns why the cluster would not survive removing this member, or `None` if the removal is
 /// safe. This applies the rule of etcd's strict reconfiguration check and of Cluster API's control
 /// plane before etcd receives the request.
-pub fn removal_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+pub fn reason_not_to_remove_member(members: &[EtcdMember], id: MemberId) -> Option<String> {
     let removed = members.iter().find(|member| member.id == id)?;
     let (voter_count, responding) = count_total_and_responding_voters(members);
     if responding < quorum(voter_count) {
@@ -225,7 +225,7 @@ pub fn removal_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
 
 /// Returns why etcd would lose its quorum while this member is down, or `None` if it would not.
 /// Also returns `None` for a learner or a sole voter, because no other member depends on them.
-pub fn downtime_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+pub fn reason_not_to_stop_member(members: &[EtcdMember], id: MemberId) -> Option<String> {
     let member_down = members.iter().find(|member| member.id == id)?;
     let (count, responding_count) = count_total_and_responding_voters(members);
     if member_down.learner || count == 1 {
@@ -244,31 +244,31 @@ pub fn downtime_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> 
 /// Returns why this member's data must not be discarded, or `None` if it is safe. Until the machine
 /// rejoins, the member counts as a voter that is down. A responding learner counts as a voter,
 /// because it may be promoted at any moment.
-pub fn data_discard_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+pub fn reason_not_to_discard_member_data(members: &[EtcdMember], id: MemberId) -> Option<String> {
     let promoted = |member: &EtcdMember| EtcdMember {
         learner: member.learner && !(member.id == id && member.is_responding()),
         ..member.clone()
     };
     let members: Vec<_> = members.iter().map(promoted).collect();
-    removal_refusal(&members, id).or_else(|| downtime_refusal(&members, id))
+    reason_not_to_remove_member(&members, id).or_else(|| reason_not_to_stop_member(&members, id))
 }
 
 /// Returns why this member must not be restarted with new arguments, or `None` if it is safe.
 ///
-/// The rule is that of [`downtime_refusal`], except with two responding voters. There, the quorum
+/// The rule is that of [`reason_not_to_stop_member`], except with two responding voters. There, the quorum
 /// always needs both, so waiting would never end. The restart is allowed, and the cluster is
 /// unavailable meanwhile, like a single-member cluster.
-pub fn restart_refusal(members: &[EtcdMember], id: MemberId) -> Option<String> {
+pub fn reason_not_to_restart_member(members: &[EtcdMember], id: MemberId) -> Option<String> {
     match count_total_and_responding_voters(members) {
         (2, 2) => None,
-        _ => downtime_refusal(members, id),
+        _ => reason_not_to_stop_member(members, id),
     }
 }
 
 /// Returns why no voter should be added now, or `None` if it is safe. The new member counts as down
 /// until it starts, so the responding voters must form a quorum of the enlarged cluster. A healthy
 /// single-member cluster is exempt.
-pub fn addition_refusal(members: &[EtcdMember]) -> Option<String> {
+pub fn reason_not_to_add_voter(members: &[EtcdMember]) -> Option<String> {
     let (count, responding_count) = count_total_and_responding_voters(members);
     let needed = quorum(count + 1);
     (responding_count < needed && (count, responding_count) != (1, 1)).then(|| {
@@ -344,9 +344,13 @@ mod tests {
             let each = (1..).zip(answer).map(|(id, answers)| (id, false, *answers));
             members(&each.collect::<Vec<_>>())
         };
-        let refused = |members: &[EtcdMember], id| data_discard_refusal(members, MemberId(id));
+        let refused =
+            |members: &[EtcdMember], id| reason_not_to_discard_member_data(members, MemberId(id));
         // One of two voters may be removed from the cluster, but must not just stop responding.
-        assert_eq!(removal_refusal(&voters(&[true, true]), MemberId(1)), None);
+        assert_eq!(
+            reason_not_to_remove_member(&voters(&[true, true]), MemberId(1)),
+            None
+        );
         let why = refused(&voters(&[true, true]), 1).unwrap();
         assert!(
             why.contains("only 1 of 2 etcd voters would respond"),
@@ -395,7 +399,7 @@ mod tests {
             ),
             (&[(2, false, true), (3, false, true)], None),
         ] {
-            let refused = downtime_refusal(&members(all), MemberId(1));
+            let refused = reason_not_to_stop_member(&members(all), MemberId(1));
             let as_expected = match (&refused, expected) {
                 (Some(why), Some(words)) => why.contains(words),
                 (None, None) => true,

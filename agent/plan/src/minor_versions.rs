@@ -14,10 +14,10 @@ mod tests;
 mod trial;
 
 pub use component::{
-    ComponentMinors, MinorUpgrade, MinorVersionStatus, ParseMinorVersionError,
+    DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus, ParseMinorVersionError,
     UnknownComponentError, VersionedComponent,
 };
 pub use image::{BundledMinorVersions, OsImageVersions, parse_minor_version};
-pub use pins::{PinnedVersions, VersionMismatch};
+pub use pins::{KubernetesVersionMismatch, PinnedVersions};
 pub use pre_upgrade_backup::{PreUpgradeBackupState, pre_upgrade_backup_state};
 pub use trial::upgraded_api_server_health;

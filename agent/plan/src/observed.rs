@@ -18,10 +18,12 @@ pub use kube::{
     ObservedPeerNode,
 };
 pub use operations::{
-    ControlPlaneStopLevel, DrainProgress, EtcdRestoreProgress, ObservedOperations, PendingOperation,
+    DrainProgress, EtcdRestoreProgress, ObservedOperations, PendingOperation,
+    StoppedControlPlanePods,
 };
 pub use records::{
-    ComponentCrashLoop, ComponentUptime, ObservedExtraSettings, ObservedVersionPins, SettingsTrials,
+    ComponentCrashLoop, ComponentUptime, ExtraSettingsTrialProgress, ObservedExtraSettings,
+    ObservedVersionPins,
 };
 
 /// The result of one probe. An unreachable peer is a value, not an error.

@@ -8,7 +8,7 @@ use crate::observed::Probe;
 
 /// The facts that are gathered before an etcd recovery, to check and explain it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RecoveryPreflight {
+pub struct EtcdRecoveryContext {
     /// This machine's hostname.
     pub name: String,
     /// The peer URL that this machine's etcd member has or would have.
@@ -32,7 +32,7 @@ pub struct RecoveryPreflight {
     pub ca_key_digest: Option<String>,
 }
 
-impl RecoveryPreflight {
+impl EtcdRecoveryContext {
     fn is_own(&self, observed: &crate::etcd_health::ObservedMember) -> bool {
         Some(observed.member.id) == self.own_id
             || observed.member.peer_urls.contains(&self.peer_url)
@@ -43,7 +43,7 @@ impl RecoveryPreflight {
     }
 
     /// Returns why the recovery is impossible even with `--force`, or `None` if it is possible.
-    pub fn hard_refusal(&self, from: &RecoverySource) -> Option<String> {
+    pub fn reason_recovery_is_impossible(&self, from: &RecoverySource) -> Option<String> {
         if self.bootstrapping {
             return Some(
                 "cannot recover etcd while this machine is bootstrapping a cluster: wait until the bootstrap has finished"
@@ -76,7 +76,7 @@ impl RecoveryPreflight {
 
     /// Returns why the recovery is unsafe, or `None` if it is safe. It is unsafe if the cluster
     /// still works or may work again. `--force` overrides this check.
-    pub fn safety_refusal(&self, from: &RecoverySource) -> Option<String> {
+    pub fn reason_recovery_is_unsafe(&self, from: &RecoverySource) -> Option<String> {
         let (voter_count, responding) = count_total_and_responding_voters(&self.etcd.member_list());
         let alone = self.other_members().next().is_none();
         // A member that was recovered from the wrong backup is serving again, but must still be
@@ -236,7 +236,7 @@ pub fn format_secret_names(secrets: &[&str]) -> String {
 
 /// Returns why a snapshot is unusable if it contains `secrets` that no key in this machine's config
 /// can decrypt. `secretbox` is whether they are encrypted with the provider that machined uses.
-pub fn undecryptable_refusal(secrets: &[&str], secretbox: bool) -> Option<String> {
+pub fn undecryptable_secrets_message(secrets: &[&str], secretbox: bool) -> Option<String> {
     let next = if secretbox {
         "give the control planes the missing key first. The key rotation that followed this \
          snapshot saved the key in secrets.yaml.oldN next to secrets.yaml: machinectl rotate \

@@ -75,13 +75,13 @@ pub fn disks_of_installation<'a>(disks: &'a [Disk], installed: &'a Disk) -> Vec<
     };
     let others = disks.iter().filter(|disk| mirror.owns(disk));
     // A copy of a single system disk has the same partition UUIDs, but is not a RAID member.
-    let is_mirror = others.clone().any(has_raid_state);
+    let is_mirror = others.clone().any(state_partition_is_raid_member);
     let others = others.filter(|disk| is_mirror && *disk != installed);
     [installed].into_iter().chain(others).collect()
 }
 
 /// Whether the disk's state partition is a member of a RAID array.
-pub fn has_raid_state(disk: &Disk) -> bool {
+pub fn state_partition_is_raid_member(disk: &Disk) -> bool {
     SystemVolume::State
         .partition_on(disk)
         .is_some_and(|part| part.raid_member)

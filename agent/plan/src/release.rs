@@ -7,11 +7,11 @@ mod preflight;
 mod rollback;
 mod version;
 
-pub use inactive_slot::{BootPreflight, BootRefusal};
+pub use inactive_slot::{BootRefusal, SlotBootContext};
 pub use manifest::{
     BootSpec, MANIFEST_FORMAT, ManifestViolation, PartDestination, ReleaseManifest,
     ReleaseManifestError, ReleasePart, TargetPartition,
 };
 pub use preflight::{PreflightContext, insufficient_space_message, preflight_failures};
-pub use rollback::{LastTrial, OsSlots, RollbackError};
+pub use rollback::{LastUpgradeTrial, OsSlots, RollbackError};
 pub use version::{OsVersion, ParseOsVersionError};

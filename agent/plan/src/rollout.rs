@@ -23,12 +23,12 @@ mod tests;
 mod trust;
 
 pub use commands::{RolloutCommandError, RolloutControlCommand};
-pub use gate::{EXTENDED_GATES_FEATURE, GateState, GateTally, ParseGateError, RolloutGate};
+pub use gate::{EXTENDED_GATES_FEATURE, GateObjectCounts, GateState, ParseGateError, RolloutGate};
 pub use hours::{MaintenanceWindow, ParseWindowError};
-pub use leader::{LEADER_LEASE, LeaderMonitor};
+pub use leader::{LEADER_LEASE, LeaderLivenessTracker};
 pub use minor_steps::TargetMinorVersions;
 pub use observation::{
-    ClusterListing, ListedMachine, MachineStatusReport, OperationInProgress, RequestOutcome,
+    ListedMachine, MachineAndNodeList, MachineStatusReport, OperationInProgress, RequestOutcome,
     RolloutObservation, STAGES_REQUIRED_FOR_HEALTH, TrialBootState,
 };
 pub use options::{MaxUnavailable, ParseMaxUnavailableError, RolloutSettings};
@@ -38,4 +38,4 @@ pub use record::{
 };
 pub use start::{PreflightReply, RolloutRequest};
 pub use step::RolloutStep;
-pub use trust::{RecordTrust, RecordTrustCheck, SEALED_ROLLOUTS_FEATURE};
+pub use trust::{AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, RecordTrust, RecordTrustCheck};

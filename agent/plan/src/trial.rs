@@ -14,15 +14,18 @@ pub use self::health::{
     MACHINE_API_CHECK_NAME, TrialHealthCheck, TrialProgress,
 };
 pub use self::outcome::TrialOutcome;
-use crate::boot_entries::{BootEntry, ReachablePeers};
-use crate::trial_rules::{TrialEvidence, TrialTimeouts};
+use crate::boot_entries::{BootEntry, GatewayAndPeerReachability};
+use crate::trial_rules::{TrialCheckResult, TrialTimeouts};
 
 /// The agent's name in [`HealthSnapshot::units`].
 pub const AGENT_UNIT: &str = "machined.service";
 
 /// Returns the health check that the trial boot of `entry` must pass. `before` is the machine's
 /// health when the upgrade was requested.
-pub fn required_health_check(entry: &BootEntry, mut before: HealthSnapshot) -> TrialHealthCheck {
+pub fn health_check_for_trial_boot(
+    entry: &BootEntry,
+    mut before: HealthSnapshot,
+) -> TrialHealthCheck {
     before.heard = entry.reachable_peers;
     // Always require the agent, because the machine cannot be managed without it.
     before.units.insert(AGENT_UNIT.to_owned());
@@ -38,7 +41,7 @@ pub fn required_health_check(entry: &BootEntry, mut before: HealthSnapshot) -> T
 pub struct HealthSnapshot {
     /// The gateways and peers that respond on the network.
     #[serde(default)]
-    pub heard: ReachablePeers,
+    pub heard: GatewayAndPeerReachability,
     /// The names of the running systemd units.
     pub units: BTreeSet<String>,
     /// The names of the local servers, etcd and the API server, that are listening. These depend on
@@ -55,7 +58,7 @@ pub struct HealthSnapshot {
 impl HealthSnapshot {
     /// Compares this snapshot with the one from `before` the reboot, and returns the evidence for
     /// the trial.
-    pub fn find_health_regression(&self, before: &Self) -> TrialEvidence {
+    pub fn find_health_regression(&self, before: &Self) -> TrialCheckResult {
         let units: Vec<_> = before
             .units
             .difference(&self.units)
@@ -67,14 +70,14 @@ impl HealthSnapshot {
             self.heard.find_reachability_regression(before.heard),
             server,
         ) {
-            ([], TrialEvidence::Passing, Some(server)) => {
-                TrialEvidence::Failing(format!("{server} is not responding"))
+            ([], TrialCheckResult::Passing, Some(server)) => {
+                TrialCheckResult::Failing(format!("{server} is not responding"))
             }
             // Server failures are ignored while peers are unreachable, because etcd then has no
             // quorum and the API server has no etcd.
             ([], network, _) => network,
-            ([unit], ..) => TrialEvidence::Failing(format!("{unit} is not running")),
-            (several, ..) => TrialEvidence::Failing(format!(
+            ([unit], ..) => TrialCheckResult::Failing(format!("{unit} is not running")),
+            (several, ..) => TrialCheckResult::Failing(format!(
                 "these systemd units are not running: {}",
                 several.join(", ")
             )),
@@ -82,7 +85,7 @@ impl HealthSnapshot {
     }
 }
 
-impl ReachablePeers {
+impl GatewayAndPeerReachability {
     /// Whether any gateway or other control plane responds.
     pub const fn any_gateway_or_peer_reachable(self) -> bool {
         self.ipv4 || self.ipv6 || self.control_plane
@@ -90,16 +93,16 @@ impl ReachablePeers {
 
     /// Compares the responding gateways and peers with those from `before` the change, and returns
     /// the evidence for the trial.
-    pub fn find_reachability_regression(self, before: Self) -> TrialEvidence {
+    pub fn find_reachability_regression(self, before: Self) -> TrialCheckResult {
         let reason = match () {
             () if before.ipv4 && !self.ipv4 => "no IPv4 gateway is responding",
             () if before.ipv6 && !self.ipv6 => "no IPv6 gateway is responding",
             () if before.control_plane && !self.control_plane => {
                 "no other control plane is responding"
             }
-            () => return TrialEvidence::Passing,
+            () => return TrialCheckResult::Passing,
         };
-        TrialEvidence::NoResponse(reason.to_owned())
+        TrialCheckResult::NoResponse(reason.to_owned())
     }
 }
 
@@ -110,9 +113,9 @@ mod tests {
     fn health_snapshot(units: &[&str], serves: &[&str], ipv4: bool) -> HealthSnapshot {
         let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         HealthSnapshot {
-            heard: ReachablePeers {
+            heard: GatewayAndPeerReachability {
                 ipv4,
-                ..ReachablePeers::default()
+                ..GatewayAndPeerReachability::default()
             },
             units: set(units),
             serves: set(serves),
@@ -123,12 +126,12 @@ mod tests {
     #[test]
     fn only_regressions_fail_a_trial_and_a_network_outage_is_inconclusive() {
         let before = health_snapshot(&["machined", "kubelet"], &["etcd"], true);
-        let fails = |why: &str| TrialEvidence::Failing(why.to_owned());
+        let fails = |why: &str| TrialCheckResult::Failing(why.to_owned());
         for (now, evidence) in [
-            (before.clone(), TrialEvidence::Passing),
+            (before.clone(), TrialCheckResult::Passing),
             (
                 health_snapshot(&["containerd", "machined", "kubelet"], &["etcd"], true),
-                TrialEvidence::Passing,
+                TrialCheckResult::Passing,
             ),
             (
                 health_snapshot(&["machined"], &[], false),
@@ -141,7 +144,7 @@ mod tests {
             // etcd cannot serve while the network is unreachable.
             (
                 health_snapshot(&["machined", "kubelet"], &[], false),
-                TrialEvidence::NoResponse("no IPv4 gateway is responding".into()),
+                TrialCheckResult::NoResponse("no IPv4 gateway is responding".into()),
             ),
             (
                 health_snapshot(&["machined", "kubelet"], &[], true),
@@ -154,7 +157,7 @@ mod tests {
         let broken = health_snapshot(&[], &[], false);
         assert_eq!(
             broken.find_health_regression(&broken),
-            TrialEvidence::Passing
+            TrialCheckResult::Passing
         );
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The result of one health check of a change that is on trial.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TrialEvidence {
+pub enum TrialCheckResult {
     /// All checks pass.
     Passing,
     /// The described check fails on the machine itself.
@@ -85,13 +85,13 @@ impl TrialTimeouts {
     /// trial started.
     pub const fn time_until_decision(
         self,
-        evidence: &TrialEvidence,
+        evidence: &TrialCheckResult,
         elapsed: Duration,
     ) -> Duration {
         let timeout = match evidence {
-            TrialEvidence::Passing => self.passing,
-            TrialEvidence::Failing(_) => self.failing,
-            TrialEvidence::NoResponse(_) => self.no_response,
+            TrialCheckResult::Passing => self.passing,
+            TrialCheckResult::Failing(_) => self.failing,
+            TrialCheckResult::NoResponse(_) => self.no_response,
         };
         timeout.saturating_sub(elapsed)
     }
@@ -99,15 +99,15 @@ impl TrialTimeouts {
     /// Returns the trial's result, or `None` if it is too early to decide.
     pub fn result_if_decided(
         self,
-        evidence: &TrialEvidence,
+        evidence: &TrialCheckResult,
         elapsed: Duration,
     ) -> Option<TrialResult> {
         self.time_until_decision(evidence, elapsed)
             .is_zero()
             .then(|| match evidence {
-                TrialEvidence::Passing => TrialResult::Healthy,
-                TrialEvidence::Failing(why) => TrialResult::Unhealthy(why.clone()),
-                TrialEvidence::NoResponse(why) => TrialResult::Inconclusive(why.clone()),
+                TrialCheckResult::Passing => TrialResult::Healthy,
+                TrialCheckResult::Failing(why) => TrialResult::Unhealthy(why.clone()),
+                TrialCheckResult::NoResponse(why) => TrialResult::Inconclusive(why.clone()),
             })
     }
 }
@@ -119,11 +119,16 @@ mod tests {
     #[test]
     fn each_trial_kind_decides_its_result_exactly_at_its_timeout_and_not_earlier() {
         let why = || "why".to_owned();
-        let passing = || (TrialEvidence::Passing, TrialResult::Healthy);
-        let failing = || (TrialEvidence::Failing(why()), TrialResult::Unhealthy(why()));
+        let passing = || (TrialCheckResult::Passing, TrialResult::Healthy);
+        let failing = || {
+            (
+                TrialCheckResult::Failing(why()),
+                TrialResult::Unhealthy(why()),
+            )
+        };
         let no_response = || {
             (
-                TrialEvidence::NoResponse(why()),
+                TrialCheckResult::NoResponse(why()),
                 TrialResult::Inconclusive(why()),
             )
         };

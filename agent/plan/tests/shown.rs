@@ -46,7 +46,10 @@ fn node_change_serializes_as_pairs_to_set_and_keys_to_remove() {
 #[test]
 fn backup_json_has_snapshot_runs_upload_runs_and_the_latest_run() {
     let runs = |began, at| LatestBackupRuns {
-        last: Some(BackupRun { began, ended: None }),
+        last: Some(BackupRun {
+            uptime_at_start: began,
+            ended: None,
+        }),
         end: Some(BackupRunResult {
             at,
             ..BackupRunResult::default()

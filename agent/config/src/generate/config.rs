@@ -1,11 +1,11 @@
 //! Writes a machine's config as readable YAML.
 
-use super::{ClusterDescription, NodeDescription};
+use super::{ClusterGenerationInput, NodeHostnameAndRole};
 use crate::write::YamlWriter;
 
 pub(super) fn render_machine_config_yaml(
-    cluster: &ClusterDescription,
-    node: &NodeDescription,
+    cluster: &ClusterGenerationInput,
+    node: &NodeHostnameAndRole,
     id: &str,
 ) -> String {
     let mut out = YamlWriter::with_header(crate::document::MACHINE_CONFIG_KIND);

@@ -2,10 +2,10 @@
 
 use machine_pki::Secret;
 
-use super::{ClusterDescription, GenerateError, NodeDescription};
+use super::{ClusterGenerationInput, GenerateError, NodeHostnameAndRole};
 use crate::merge::{apply_merge_patch, field_mut, fill_missing_fields, retain_fields};
 use crate::path::DocumentPath;
-use crate::problem::{Problem, Problems, ValueError};
+use crate::problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 use crate::write::YamlWriter;
 use crate::yaml::{self, SourcePosition, YamlNode, YamlValue};
 
@@ -22,7 +22,7 @@ pub struct ConfigPatch {
 }
 
 impl ConfigPatch {
-    fn applies_to(&self, node: &NodeDescription) -> bool {
+    fn applies_to(&self, node: &NodeHostnameAndRole) -> bool {
         let target = self.target.as_deref();
         target.is_none_or(|target| target == node.hostname || target == node.role.as_str())
     }
@@ -35,8 +35,8 @@ const INHERITED_MACHINE_FIELDS: [&str; 3] = ["nodeAddress", "certSANs", "contain
 /// Returns the config's text after merging in the base config and the machine's patches.
 pub(super) fn apply_patches(
     config: String,
-    cluster: &ClusterDescription,
-    node: &NodeDescription,
+    cluster: &ClusterGenerationInput,
+    node: &NodeHostnameAndRole,
 ) -> Result<String, GenerateError> {
     let mut patches = cluster
         .patches
@@ -71,10 +71,10 @@ pub(super) fn apply_patches(
 
 /// Prefixes each problem that a patch caused with the patch's file name, line and column.
 pub(super) fn add_patch_positions_to_problems(
-    problems: Problems,
-    cluster: &ClusterDescription,
-    node: &NodeDescription,
-) -> Problems {
+    problems: ConfigValidationErrors,
+    cluster: &ClusterGenerationInput,
+    node: &NodeHostnameAndRole,
+) -> ConfigValidationErrors {
     let mut positions = Vec::new();
     for patch in cluster
         .patches
@@ -85,7 +85,7 @@ pub(super) fn add_patch_positions_to_problems(
             collect_positions(&root, &DocumentPath::root(), &patch.name, &mut positions);
         }
     }
-    problems.edit_each(|problem| {
+    problems.edit_each_error(|problem| {
         // If no patch sets the field, use its closest parent. Among equal matches, the last patch
         // wins.
         let covers_problem = |path: &str| match problem.path.strip_prefix(path) {
@@ -132,11 +132,11 @@ fn parse_documents(name: &str, text: &str) -> Result<Vec<YamlNode>, GenerateErro
     if problems.is_empty() {
         Ok(roots)
     } else {
-        Err(patch_error(name, Problems::new(problems, 0)))
+        Err(patch_error(name, ConfigValidationErrors::new(problems, 0)))
     }
 }
 
-fn patch_error(name: &str, problems: Problems) -> GenerateError {
+fn patch_error(name: &str, problems: ConfigValidationErrors) -> GenerateError {
     GenerateError::InvalidPatch {
         name: name.to_owned(),
         problems,
@@ -207,7 +207,7 @@ fn patch_error_at(
     path: &str,
     error: ValueError,
 ) -> GenerateError {
-    let problem = Problem {
+    let problem = ConfigValidationError {
         line: place.line,
         column: place.column,
         path: path.to_owned(),
@@ -215,7 +215,7 @@ fn patch_error_at(
         hint: error.hint,
         conflicts_with_pod_subnet: false,
     };
-    patch_error(name, Problems::new(vec![problem], 0))
+    patch_error(name, ConfigValidationErrors::new(vec![problem], 0))
 }
 
 #[cfg(test)]

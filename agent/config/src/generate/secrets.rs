@@ -12,8 +12,8 @@ use machine_pki::{
 
 use super::{GenerateError, encryption};
 use crate::secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION,
-    ServiceAccountKeyPair, WorkerCertAndKey,
+    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials,
+    MACHINE_CERT_ORGANIZATION, ServiceAccountKeyPair, WorkerCertAndKey,
 };
 use crate::write::YamlWriter;
 
@@ -37,9 +37,9 @@ pub fn generate_secrets_with_external_etcd(
     external_etcd: Option<ExternalEtcdCredentials>,
     now: SystemTime,
 ) -> Result<Secret, GenerateError> {
-    let ca = |kind| -> Result<CaPair, PkiError> {
+    let ca = |kind| -> Result<CaCertAndOptionalKey, PkiError> {
         let authority = CertificateAuthority::generate(kind, now)?;
-        Ok(CaPair {
+        Ok(CaCertAndOptionalKey {
             certificate: authority.certificate_pem().to_owned(),
             key: Some(authority.key_pem().clone()),
         })
@@ -68,7 +68,7 @@ pub fn generate_secrets_with_external_etcd(
 }
 
 /// Returns the machine CA, or an error if the secrets lack any required key.
-pub(super) fn machine_ca_if_secrets_complete(
+pub(super) fn require_complete_secrets_and_load_ca(
     secrets: &ClusterSecrets,
 ) -> Result<CertificateAuthority, GenerateError> {
     if let Some(missing) = first_missing_key(secrets) {
@@ -81,7 +81,7 @@ pub(super) fn machine_ca_if_secrets_complete(
 }
 
 fn first_missing_key(secrets: &ClusterSecrets) -> Option<&'static str> {
-    let keyless = |ca: Option<&CaPair>| ca.is_none_or(|ca| ca.key.is_none());
+    let keyless = |ca: Option<&CaCertAndOptionalKey>| ca.is_none_or(|ca| ca.key.is_none());
     if keyless(Some(&secrets.machine_ca)) {
         Some("machineCA.key")
     } else if keyless(secrets.kubernetes_ca.as_ref()) {
@@ -177,7 +177,7 @@ pub(super) fn etcd_machine_secrets(
 /// Returns the secrets that all workers share: two CA certificates without keys, the bootstrap
 /// token, and the registry and proxy credentials.
 pub(super) fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
-    let public = |ca: &CaPair| CaPair {
+    let public = |ca: &CaCertAndOptionalKey| CaCertAndOptionalKey {
         certificate: ca.certificate.clone(),
         key: None,
     };

@@ -5,7 +5,7 @@ use super::arg_values;
 use super::flag_tables::{
     FLAG_VALUE_RULES, FLAG_VERSIONS, FlagVersionRange, MANAGED_FLAGS, ManagedFlags,
 };
-use super::known::{self, ArgError};
+use super::known::{self, ArgNameOrValueError};
 use super::newer_flag_tables::{FLAGS_CONFLICTING_WITH_MANAGED, MORE_FLAG_VERSION_RANGES};
 use crate::document::ArgSection;
 use crate::path::{DocumentPath, quote_and_truncate};
@@ -51,10 +51,10 @@ pub(super) fn validate_extra_args(
             |version| known::check_kubernetes_component_arg(component, flag, &arg.value, version);
         let known = version.map_or(Ok(()), has);
         match (newer_rules, known) {
-            (Err(error), _) | (_, Err(ArgError::Name(error))) => {
+            (Err(error), _) | (_, Err(ArgNameOrValueError::Name(error))) => {
                 report.reject_unless_stored_config(&at.key("name"), error)
             }
-            (_, Err(ArgError::Value(error))) => {
+            (_, Err(ArgNameOrValueError::Value(error))) => {
                 report.reject_unless_stored_config(&at.key("value"), error)
             }
             _ if !value_is_valid => {}

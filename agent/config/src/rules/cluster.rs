@@ -11,7 +11,7 @@ use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::types::{
-    Arg, ComponentSettings, ComponentSource, Endpoint, EtcdBackupSettings, EtcdRunAs,
+    Arg, ComponentImageSource, ComponentSettings, Endpoint, EtcdBackupSettings, EtcdRunAs,
     KubeProxySettings, KubernetesVersion, NetworkAddon, VirtualIp, check_dns_label,
 };
 
@@ -39,7 +39,7 @@ pub(super) struct ValidatedCluster {
     pub(super) dns: bool,
     pub(super) proxy: KubeProxySettings,
     pub(super) extra_manifests: Vec<String>,
-    pub(super) component_source: Option<ComponentSource>,
+    pub(super) component_source: Option<ComponentImageSource>,
     pub(super) allow_scheduling_on_control_planes: bool,
 }
 
@@ -108,7 +108,7 @@ pub(super) fn validate(
     let component_source = component_source(&section.image, &at.key("image"), report);
     // From Kubernetes 1.37 on, the registry's etcd is the same version as the embedded one.
     let uses_embedded_etcd =
-        component_source == Some(ComponentSource::Embedded) || etcd_run_as == EtcdRunAs::Unit;
+        component_source == Some(ComponentImageSource::Embedded) || etcd_run_as == EtcdRunAs::Unit;
     if uses_embedded_etcd || version.is_some_and(|version| version.is_at_least_minor(37)) {
         etcd::validate_known_flags(
             &etcd_component.extra_args,
@@ -161,16 +161,16 @@ fn component_source(
     image: &str,
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
-) -> Option<ComponentSource> {
+) -> Option<ComponentImageSource> {
     if image == "embedded" {
-        return Some(ComponentSource::Embedded);
+        return Some(ComponentImageSource::Embedded);
     }
     let prefix = image.trim_end_matches('/');
     let checked =
         runtime::check_registry_prefix(prefix).map_err(|error| report.reject_value(at, error));
     checked
         .ok()
-        .map(|()| ComponentSource::Registry(prefix.to_owned()))
+        .map(|()| ComponentImageSource::Registry(prefix.to_owned()))
 }
 
 /// The default start timeout for control plane pods, which is the same as kubeadm's.

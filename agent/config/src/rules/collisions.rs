@@ -11,7 +11,7 @@ use crate::types::{KubeletSettings, NetworkSettings};
 
 /// Checks that no machine address or endpoint is inside the pod or service subnets, because its
 /// traffic would be routed into the cluster. Also checks that no machine address is the virtual IP.
-pub(super) fn reject_address_collisions(
+pub(super) fn reject_subnet_and_virtual_ip_overlaps(
     network: &NetworkSettings,
     kubelet: &KubeletSettings,
     cluster: &ValidatedCluster,

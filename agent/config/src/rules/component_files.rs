@@ -343,7 +343,7 @@ fn check_file_name(name: &str) -> Result<(), ValueError> {
     }
     Err(
         ValueError::new("is not a valid name for a control plane component's file").with_hint(
-            "use only letters, digits, dots and dashes in the file name, without a directory",
+            "use a file name without a directory: at most 100 letters, digits, dots, dashes and underscores, starting with a letter or digit",
         ),
     )
 }
@@ -456,11 +456,11 @@ fn check_audit_policy(root: &YamlNode) -> Result<(), ValueError> {
     const LEVELS: [&str; 4] = ["None", "Metadata", "Request", "RequestResponse"];
     let Some(YamlValue::List(rules)) = root.get("rules").map(|rules| &rules.body) else {
         return Err(ValueError::new("the audit policy has no rules")
-            .with_hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
+            .with_hint("add at least one audit rule; for example, rules: [{level: Metadata}] logs the user, verb and resource of every request"));
     };
     if rules.is_empty() {
         return Err(ValueError::new("the audit policy has no rules")
-            .with_hint("add an audit rule; rules: [{level: Metadata}] logs who did what"));
+            .with_hint("add at least one audit rule; for example, rules: [{level: Metadata}] logs the user, verb and resource of every request"));
     }
     for rule in rules {
         let level = rule

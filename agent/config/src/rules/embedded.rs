@@ -7,7 +7,7 @@ use super::cluster::ValidatedCluster;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{ComponentSource, EMBEDDED_CONTAINER_IMAGE_NAME, KubeletSettings};
+use crate::types::{ComponentImageSource, EMBEDDED_CONTAINER_IMAGE_NAME, KubeletSettings};
 
 const ADMISSION_PLUGINS_FLAG: &str = "enable-admission-plugins";
 const PULL_POLICY_FIELD: &str = "imagePullCredentialsVerificationPolicy";
@@ -18,7 +18,7 @@ pub(super) fn reject_embedded_image_conflicts(
     cluster: &ValidatedCluster,
     report: &mut ProblemReport<'_>,
 ) {
-    if cluster.component_source != Some(ComponentSource::Embedded) {
+    if cluster.component_source != Some(ComponentImageSource::Embedded) {
         return;
     }
     let hint = "remove the setting, or set cluster.image to pull the components from a registry";

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::args;
-use super::known::{self, ArgError};
+use super::known::{self, ArgNameOrValueError};
 use crate::document::{ClusterSection, EtcdSection, MachineSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
@@ -264,10 +264,10 @@ pub(super) fn validate_known_flags(
             continue;
         }
         match known::check_etcd_arg(arg) {
-            Err(ArgError::Name(error)) => {
+            Err(ArgNameOrValueError::Name(error)) => {
                 report.reject_unless_stored_config(&at.index(index).key("name"), error)
             }
-            Err(ArgError::Value(error)) => {
+            Err(ArgNameOrValueError::Value(error)) => {
                 report.reject_unless_stored_config(&at.index(index).key("value"), error)
             }
             Ok(()) => {}

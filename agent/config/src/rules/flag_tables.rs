@@ -197,7 +197,7 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         flag: "node-cidr-mask-size",
         since: 20,
         is_rejected: |value| !value.parse::<u8>().is_ok_and(|length| length <= 128),
-        message: "is not a valid prefix length for each node's pod CIDR",
+        message: "must be a number from 0 to 128: the prefix length of each node's pod CIDR",
         hint: "use a prefix length such as 24",
     },
     FlagValueRule {
@@ -381,7 +381,7 @@ pub(super) const KUBELET_FIELDS_BY_FIRST_MINOR: &[(u16, &[&str])] = &[
 
 /// Like `KUBELET_FIELDS_BY_FIRST_MINOR`, for fields that earlier agent releases did not check. Stored
 /// configs are exempt.
-pub(super) const MORE_KUBELET_FIELDS_BY_FIRST_MINOR: &[(u16, &[&str])] = &[
+pub(super) const NEW_CONFIG_KUBELET_FIELDS_BY_FIRST_MINOR: &[(u16, &[&str])] = &[
     (21, &["enableDebugFlagsHandler", "enableProfilingHandler"]),
     (
         22,

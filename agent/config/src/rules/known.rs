@@ -66,7 +66,7 @@ static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, VersionTable>> = LazyLock::n
 });
 
 /// An error in a command line argument's name or value.
-pub(super) enum ArgError {
+pub(super) enum ArgNameOrValueError {
     Name(ValueError),
     Value(ValueError),
 }
@@ -84,7 +84,7 @@ pub(super) fn check_kubernetes_component_arg(
     name: &str,
     value: &str,
     version: KubernetesVersion,
-) -> Result<(), ArgError> {
+) -> Result<(), ArgNameOrValueError> {
     if component == ComponentKind::Etcd || !is_in_tables(version) {
         return Ok(());
     }
@@ -97,13 +97,15 @@ pub(super) fn check_kubernetes_component_arg(
         this_version,
     )?;
     match name {
-        "feature-gates" => check_feature_gates_flag(value, version).map_err(ArgError::Value),
+        "feature-gates" => {
+            check_feature_gates_flag(value, version).map_err(ArgNameOrValueError::Value)
+        }
         _ => Ok(()),
     }
 }
 
 /// Checks that the etcd in the OS image accepts the argument.
-pub(super) fn check_etcd_arg(Arg { name, value }: &Arg) -> Result<(), ArgError> {
+pub(super) fn check_etcd_arg(Arg { name, value }: &Arg) -> Result<(), ArgNameOrValueError> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     if ETCD_FLAG_TO_FEATURE_GATE
         .iter()
@@ -121,7 +123,7 @@ fn check_flag(
     name: &str,
     value: &str,
     this_version: impl Fn(&[u16]) -> bool,
-) -> Result<(), ArgError> {
+) -> Result<(), ArgNameOrValueError> {
     let all = KNOWN_FLAGS.get(component).into_iter().flatten();
     let all = all
         .filter(|(_, minors)| this_version(minors))
@@ -130,7 +132,7 @@ fn check_flag(
         Some((_, flag_type)) => check_value_type(flag_type, value),
         None => {
             let error = ValueError::new(format!("{display_name} has no flag --{name}"));
-            Err(ArgError::Name(with_suggestion(
+            Err(ArgNameOrValueError::Name(with_suggestion(
                 error,
                 name,
                 all.map(|(flag, _)| flag),
@@ -140,7 +142,7 @@ fn check_flag(
 }
 
 /// Checks that Go's flag parser accepts the value for a flag of this type.
-fn check_value_type(flag_type: &str, value: &str) -> Result<(), ArgError> {
+fn check_value_type(flag_type: &str, value: &str) -> Result<(), ArgNameOrValueError> {
     let bare = value.strip_prefix(['-', '+']).unwrap_or(value);
     let (is_valid, expected, hint) = match flag_type {
         "int" => (
@@ -168,7 +170,7 @@ fn check_value_type(flag_type: &str, value: &str) -> Result<(), ArgError> {
     if is_valid {
         Ok(())
     } else {
-        Err(ArgError::Value(
+        Err(ArgNameOrValueError::Value(
             ValueError::new(format!("must be {expected}")).with_hint(hint),
         ))
     }

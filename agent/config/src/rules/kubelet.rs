@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::args::{self, ComponentKind};
 use super::flag_tables::{
-    KUBELET_FIELDS_BY_FIRST_MINOR, MANAGED_KUBELET_FIELDS, MORE_KUBELET_FIELDS_BY_FIRST_MINOR,
+    KUBELET_FIELDS_BY_FIRST_MINOR, MANAGED_KUBELET_FIELDS, NEW_CONFIG_KUBELET_FIELDS_BY_FIRST_MINOR,
 };
 use super::{fields, known, kubelet_fields, kubelet_values, labels, sections};
 use crate::document::{ArgSection, KubeletSection, TaintSection};
@@ -221,7 +221,7 @@ fn validate_extra_config(
     for (since, field) in too_new(KUBELET_FIELDS_BY_FIRST_MINOR) {
         report.reject_key(&at.key(field), error(since));
     }
-    for (since, field) in too_new(MORE_KUBELET_FIELDS_BY_FIRST_MINOR) {
+    for (since, field) in too_new(NEW_CONFIG_KUBELET_FIELDS_BY_FIRST_MINOR) {
         report.reject_unless_stored_config(&at.key(field), error(since));
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn validate_interface_selector(
             let error = ValueError::new("is not a valid interface name");
             report.reject_value(
                 &at.key("name"),
-                error.with_hint("use an interface name of 1 to 15 characters, for example eth0"),
+                error.with_hint("use 1 to 15 ASCII characters, such as eth0, without spaces, slashes, backslashes, colons, double quotes or exclamation marks; lo, all, default, . and .. are reserved"),
             );
         }
         return Some(InterfaceSelector::Name(name.clone()));
@@ -271,7 +271,7 @@ fn validate_member(
 
 /// Validates the relationships between interfaces: VLAN parents, membership in bonds, bridges and
 /// VRFs, and cycles.
-pub(super) fn validate_topology(
+pub(super) fn validate_interface_relationships(
     all: &[Interface],
     paths: &[DocumentPath],
     report: &mut ProblemReport<'_>,

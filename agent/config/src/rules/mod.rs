@@ -57,7 +57,7 @@ pub(crate) use manifests::contains_secret;
 pub use proxy::unknown_kube_proxy_field_error;
 pub use runtime::check_registry_host;
 pub use secrets::is_pem_certificate_and_key;
-pub(crate) use secrets::{SecretsRecipient, validate as secrets};
+pub(crate) use secrets::{SecretsValidationContext, validate as secrets};
 pub use volumes::RESERVED_POD_VOLUME_NAMES;
 
 use crate::document::MachineDocument;
@@ -65,7 +65,7 @@ use crate::machine::MachineConfig;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
-use crate::types::{ComponentSource, HardwareSettings, Hostname, KubernetesVersion, Role};
+use crate::types::{ComponentImageSource, HardwareSettings, Hostname, KubernetesVersion, Role};
 
 /// Returns the machine's role, or `None` if that field is invalid.
 pub(crate) fn role_if_valid(
@@ -199,9 +199,10 @@ pub(crate) fn validate_machine_config(
         iscsi_initiator,
     };
     let mut cluster = cluster::validate(cluster, version, report);
-    collisions::reject_address_collisions(&network, &kubelet, &cluster, report);
+    collisions::reject_subnet_and_virtual_ip_overlaps(&network, &kubelet, &cluster, report);
     embedded::reject_embedded_image_conflicts(&kubelet, &cluster, report);
-    if let (Some(version), Some(ComponentSource::Registry(_))) = (minor, &cluster.component_source)
+    if let (Some(version), Some(ComponentImageSource::Registry(_))) =
+        (minor, &cluster.component_source)
     {
         let error =
             ValueError::new("must include the patch version if the images come from a registry");

@@ -67,7 +67,7 @@ pub(super) fn validate(
         interfaces.push(interface);
         paths.push(at);
     }
-    links::validate_topology(&interfaces, &paths, report);
+    links::validate_interface_relationships(&interfaces, &paths, report);
     for (index, server) in section.time_servers.iter().enumerate() {
         let is_valid_server = !server.starts_with("*.") && server.parse::<SubjectAltName>().is_ok();
         let is_valid_server = is_valid_server && !server.parse().is_ok_and(is_unusable_address);

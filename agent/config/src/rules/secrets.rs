@@ -22,14 +22,15 @@ use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::secrets::{
-    CaPair, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials, ServiceAccountKeyPair,
+    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials,
+    ServiceAccountKeyPair,
 };
 use crate::types::Role;
 
 /// The machine that will receive the secrets. A field is `None` if its config value is invalid or
 /// unknown.
 #[derive(Default)]
-pub(crate) struct SecretsRecipient {
+pub(crate) struct SecretsValidationContext {
     pub(crate) role: Option<Role>,
     pub(crate) hostname: Option<String>,
     /// Whether the machine's cluster uses an external etcd.
@@ -42,7 +43,7 @@ pub(crate) struct SecretsRecipient {
 /// present are checked.
 pub(crate) fn validate(
     document: SecretsDocument,
-    recipient: &SecretsRecipient,
+    recipient: &SecretsValidationContext,
     report: &mut ProblemReport<'_>,
 ) -> Option<ClusterSecrets> {
     let root = DocumentPath::root();
@@ -85,7 +86,7 @@ pub(crate) fn validate(
                 }
             }
         }
-        Some(CaPair {
+        Some(CaCertAndOptionalKey {
             certificate: section.certificate,
             key: section.key,
         })

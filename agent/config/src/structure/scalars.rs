@@ -32,7 +32,7 @@ impl SchemaWalker<'_, '_> {
             .collect::<Vec<_>>()
             .join(", ");
         let known = || choices.iter().map(|(word, _)| *word);
-        let suggestion = foreign_names::equivalent_value(&text, known())
+        let suggestion = foreign_names::translate_other_tools_enum_value(&text, known())
             .or_else(|| closest_match(&text, known()));
         let error = ValueError {
             message: format!(

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::scalar;
 use crate::schema::{
-    BOOL_SHORTHAND_FIELD, STRING_SHORTHAND_KEYWORD, is_string_schema, resolve_ref,
+    BOOL_SHORTHAND_FIELD, STRING_SHORTHAND_SCHEMA_KEYWORD, is_string_schema, resolve_ref,
 };
 use crate::yaml::{YamlKey, YamlNode, YamlValue};
 
@@ -22,7 +22,11 @@ pub(super) fn expand_shorthand(
             if switch && schema["properties"].get(BOOL_SHORTHAND_FIELD).is_some() {
                 return Some(vec![entry(node, BOOL_SHORTHAND_FIELD, text, true)]);
             }
-            split_by_pattern(schema.get(STRING_SHORTHAND_KEYWORD)?.as_str()?, node, text)
+            split_by_pattern(
+                schema.get(STRING_SHORTHAND_SCHEMA_KEYWORD)?.as_str()?,
+                node,
+                text,
+            )
         }
         // A list of `name=value` strings, the syntax of sysctl files and kubectl labels.
         YamlValue::List(items)

@@ -149,7 +149,7 @@ impl NetworkAddon {
     /// Whether the pod network may use host ports for traffic between nodes, for example for
     /// tunnels.
     #[must_use]
-    pub const fn needs_ports_between_nodes(&self) -> bool {
+    pub const fn may_use_host_ports_between_nodes(&self) -> bool {
         match self {
             Self::Bridge => false,
             Self::None | Self::Manifests(_) => true,

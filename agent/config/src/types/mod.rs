@@ -40,7 +40,7 @@ pub use network::{Cidr, Interface, InterfaceSelector, NetworkSettings, Route, Ro
 pub use proxy::{KubeProxySettings, ProxyMode};
 pub use role::Role;
 pub use runtime::{
-    ComponentSource, ContainerdSettings, EMBEDDED_CONTAINER_IMAGE_NAME, OutgoingProxy,
+    ComponentImageSource, ContainerdSettings, EMBEDDED_CONTAINER_IMAGE_NAME, OutgoingProxy,
     RegistryMirror, RegistryTlsSettings,
 };
 pub use san::SubjectAltName;

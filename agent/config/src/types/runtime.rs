@@ -67,7 +67,7 @@ pub struct RegistryMirror {
 
 /// The source of the control plane components' binaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ComponentSource {
+pub enum ComponentImageSource {
     /// The verified binaries in the OS image.
     Embedded,
     /// Container images under this repository prefix, for example `registry.example/k8s`.

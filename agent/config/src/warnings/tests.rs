@@ -1,4 +1,4 @@
-use super::etcd_size_warning;
+use super::etcd_member_count_warning;
 
 /// Returns the warnings for a config with an old Kubernetes version, except the warning that the
 /// version is unsupported.
@@ -141,7 +141,7 @@ fn warns_if_the_etcd_member_count_is_even_or_above_seven() {
         (8, Some("the loss of only 3")),
         (9, Some("larger than the recommended 7")),
     ] {
-        let messages = etcd_size_warning(count);
+        let messages = etcd_member_count_warning(count);
         assert_eq!(messages.is_some(), expected.is_some(), "{messages:?}");
         assert!(
             messages

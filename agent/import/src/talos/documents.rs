@@ -62,15 +62,15 @@ const IMPORTERS: [(&str, DocumentImporter); 43] = [
     ),
     ("NetworkRuleConfig", network_documents::import_firewall_rule),
     ("RegistryMirrorConfig", |section, _, account| {
-        let host = take_name(section, account);
+        let host = take_document_name(section, account);
         registries::import_mirror(&host, section, account);
     }),
     ("RegistryTLSConfig", |section, _, account| {
-        let host = take_name(section, account);
+        let host = take_document_name(section, account);
         registries::import_tls(&host, section, account);
     }),
     ("RegistryAuthConfig", |section, _, account| {
-        let host = take_name(section, account);
+        let host = take_document_name(section, account);
         registries::import_auth(&host, section, account);
     }),
     ("TrustedRootsConfig", system::import_trusted_roots),
@@ -242,7 +242,7 @@ path.to_string()
 }
 
 /// Takes the document's `name` field. Returns an empty string if it is missing.
-pub(super) fn take_name(section: &mut InputSection, state: &mut ImportState) -> String {
+pub(super) fn take_document_name(section: &mut InputSection, state: &mut ImportState) -> String {
     let name = section
         .take("name")
         .and_then(|item| state.expect_scalar(&item));

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use machine_config::{Endpoint, ValueError};
 use serde_json::{Map, Value, json};
 
-use super::super::draft::{OnInvalid, field_path};
+use super::super::draft::{InvalidEntryPolicy, field_path};
 use super::super::input::ValueOrigin;
 use super::super::state::ImportState;
 use super::rules::{self, PendingRoutingRule};
@@ -99,7 +99,7 @@ impl InterfaceDraft {
 
     /// Returns the strings in the list `list`. If an entry is a mapping, returns the string in its
     /// `field`.
-    pub(super) fn list_strings<'l>(
+    pub(super) fn strings_in_list_field<'l>(
         &'l self,
         list: &str,
         field: &'l str,
@@ -111,7 +111,7 @@ impl InterfaceDraft {
 
     /// Whether the interface has a default route or uses DHCP.
     fn has_default_route(&self) -> bool {
-        let mut to = self.list_strings("routes", "to");
+        let mut to = self.strings_in_list_field("routes", "to");
         self.uses_dhcp() || to.any(|to| to.ends_with("/0"))
     }
 
@@ -123,9 +123,12 @@ impl InterfaceDraft {
             Ok(IpAddr::V6(ip)) => ip.is_unicast_link_local(),
             Err(_) => false,
         };
-        let leads = self.list_strings("routes", "via").next().is_some();
+        let leads = self.strings_in_list_field("routes", "via").next().is_some();
         let fixed = self.fields.contains_key("addresses");
-        fixed && !leads && self.list_strings("addresses", "").all(local) && !self.uses_dhcp()
+        fixed
+            && !leads
+            && self.strings_in_list_field("addresses", "").all(local)
+            && !self.uses_dhcp()
     }
 
     /// Sets `onLink` on routes whose gateway is outside the interface's subnets, as is common with
@@ -133,7 +136,7 @@ impl InterfaceDraft {
     fn mark_on_link_gateways(&mut self) {
         let parsed = |text: &str| text.parse::<IpNet>().ok();
         let mut near: Vec<IpNet> = self
-            .list_strings("addresses", "")
+            .strings_in_list_field("addresses", "")
             .filter_map(parsed)
             .collect();
         let uses_dhcp = self.uses_dhcp();
@@ -305,9 +308,9 @@ impl InterfaceDrafts {
                 .reference_name()
                 .is_some_and(|name| parents.iter().any(|one| one == name));
             let on_invalid = if link.has_addresses_or_routes() || uses_dhcp || is_vlan_parent {
-                OnInvalid::SkipFields(OPTIONAL_FIELDS)
+                InvalidEntryPolicy::SkipFields(OPTIONAL_FIELDS)
             } else {
-                OnInvalid::Skip
+                InvalidEntryPolicy::Skip
             };
             let (fields, origin) = (link.fields.into(), link.origin);
             state
@@ -504,6 +507,6 @@ fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportSta
         false,
         fields,
         origin,
-        OnInvalid::SkipFields(&["secondAddress"]),
+        InvalidEntryPolicy::SkipFields(&["secondAddress"]),
     );
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
-use super::documents::{CrossDocumentSettings, take_name};
+use super::documents::{CrossDocumentSettings, take_document_name};
 use super::link::{self, import_addresses_mtu_and_routes, positive_integer, string_list};
 use super::links::InterfaceDraft;
 use super::{expression, features, machine, names};
@@ -36,7 +36,7 @@ pub(super) fn import_link_alias(
     collected: &mut CrossDocumentSettings,
     state: &mut ImportState,
 ) {
-    let name = take_name(section, state);
+    let name = take_document_name(section, state);
     let selector = section.take("selector");
     state.import_section_with(selector, |state, section| {
         let item = section.take("match");

@@ -98,7 +98,7 @@ pub(super) fn assign_to_interfaces(
         let from = fields.get("from").and_then(Value::as_str);
         let from = from.and_then(|text| text.parse::<IpNet>().ok());
         let has_source_address = |link: &InterfaceDraft| {
-            let addresses = link.list_strings("addresses", "");
+            let addresses = link.strings_in_list_field("addresses", "");
             let mut addresses = addresses.filter_map(|text| text.parse::<IpNet>().ok());
             addresses.any(|one| from.is_some_and(|from| from.contains(&one.addr())))
         };

@@ -8,7 +8,7 @@ use machine_config::{ValueError, foreign_files};
 use super::super::documents::{already_imported_error, read_talos_documents};
 use super::super::input::{InputValue, ValueOrigin};
 use super::super::state::ImportState;
-use super::super::{Finding, ImportError, ImportedConfig, InputFile};
+use super::super::{ImportError, ImportFinding, ImportedConfig, InputFile};
 use super::documents::TalosDocuments;
 use super::patches::{self, Patcher, UnmatchedDeletion};
 
@@ -140,7 +140,7 @@ pub(super) fn resolve_finding_locations(
     result: Result<ImportedConfig, ImportError>,
     sources: &[InputFile],
 ) -> Result<ImportedConfig, ImportError> {
-    let named = |findings: &mut Vec<Finding>| {
+    let named = |findings: &mut Vec<ImportFinding>| {
         for finding in findings.iter_mut() {
             let (file, line) = patches::decode_file_and_line_number(finding.problem.line);
             finding.problem.line = line;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
-use super::documents::{CrossDocumentSettings, take_name};
+use super::documents::{CrossDocumentSettings, take_document_name};
 use super::install;
 
 const NO_ENCRYPTION_MESSAGE: &str = "disk encryption is not supported";
@@ -55,7 +55,7 @@ pub(super) fn import_user_volume(
     state: &mut ImportState,
 ) {
     let origin = section.origin("name");
-    let name = take_name(section, state).to_ascii_lowercase();
+    let name = take_document_name(section, state).to_ascii_lowercase();
     let mut volume = json!({ "name": name });
     let mut has_disk = false;
     let provisioning = section.take("provisioning");

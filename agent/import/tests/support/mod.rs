@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use machine_config::Role;
 use machine_import::{
-    Finding, ImportError, ImportOptions, ImportedConfig, InputFile, import_kubeadm,
+    ImportError, ImportFinding, ImportOptions, ImportedConfig, InputFile, import_kubeadm,
 };
 
 /// Returns the YAML files in a directory under `tests/documents`, sorted by name.
@@ -73,7 +73,7 @@ pub fn control_plane_input(registration: &str, cluster: &str) -> String {
 }
 
 /// Formats the findings, one per line.
-pub fn format_findings<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> String {
+pub fn format_findings<'f>(findings: impl IntoIterator<Item = &'f ImportFinding>) -> String {
     let each = findings.into_iter();
     each.map(|finding| format!("{finding}\n")).collect()
 }

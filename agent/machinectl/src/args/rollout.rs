@@ -134,7 +134,8 @@ fn parse_minor_version(
 
 fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
     let gate: RolloutGate = text.parse()?;
-    gate.likely_mistake().map_or(Ok(gate), |hint| {
-        Err(GateArgumentError::LikelyMistake { hint })
-    })
+    gate.describe_always_open_mistake()
+        .map_or(Ok(gate), |hint| {
+            Err(GateArgumentError::LikelyMistake { hint })
+        })
 }

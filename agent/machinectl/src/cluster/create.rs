@@ -10,8 +10,8 @@ use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 use super::args::CreateClusterArgs;
 use super::image::{self, NodeImageDirectory};
 use super::plan;
-use super::probe::{self, HostSpeed};
-use super::setup::{self, ClusterSetup};
+use super::probe::{self, MeasuredVmSpeed};
+use super::setup::{self, LocalClusterStateAndConfigs};
 use super::state::{self, LocalCluster, VirtualMachine, VmBootSettings};
 use super::vm::{self, SharedVmOptions, VmFiles};
 use crate::args::GlobalArgs;
@@ -19,7 +19,7 @@ use crate::command;
 use crate::commands::is_bootstrap_done_or_requested;
 use crate::enrol;
 use crate::failure::{Failure, FailureKind};
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::fleet;
 use crate::identity;
 use crate::kubeconfig;
@@ -38,11 +38,11 @@ const API_READY_TIMEOUT_SECONDS: u64 = 60;
 const NODE_READY_TIMEOUT_SECONDS: u64 = 300;
 
 /// The state needed to bring up the machines of a local cluster.
-pub(super) struct LocalClusterBringUp<'a> {
+pub(super) struct LocalClusterStartContext<'a> {
     pub(super) folder: &'a Path,
     pub(super) state: LocalCluster,
     pub(super) session: Session,
-    pub(super) speed: HostSpeed,
+    pub(super) speed: MeasuredVmSpeed,
     pub(super) started: Instant,
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn create_or_resume(
 
     // Slow responses are expected here, so the overall deadlines are longer than the timeout of a
     // call.
-    let cluster = LocalClusterBringUp {
+    let cluster = LocalClusterStartContext {
         folder,
         session: Session::from_context(
             cluster_files.context,
@@ -139,7 +139,7 @@ async fn prepare_cluster(
     folder: &Path,
     args: &CreateClusterArgs,
     progress: &mut ProgressPrinter,
-) -> Result<ClusterSetup, Failure> {
+) -> Result<LocalClusterStateAndConfigs, Failure> {
     let image = image::fetch_and_unpack_if_needed(&args.image, args.image_digest.as_deref())?;
     let image = NodeImageDirectory::open(&image)?;
     let version = image.select_kubernetes_version(args.kubernetes_version.as_deref())?;
@@ -163,7 +163,7 @@ async fn prepare_cluster(
     setup::create_secrets_configs_and_context(state, args, &version, speed, folder)
 }
 
-fn describe_speed(speed: HostSpeed) -> String {
+fn describe_speed(speed: MeasuredVmSpeed) -> String {
     let how = if speed.kvm {
         "the local cluster's virtual machines run with KVM acceleration"
     } else {
@@ -175,7 +175,7 @@ fn describe_speed(speed: HostSpeed) -> String {
     )
 }
 
-impl LocalClusterBringUp<'_> {
+impl LocalClusterStartContext<'_> {
     fn vm_files(&self, machine: &VirtualMachine) -> VmFiles {
         VmFiles::new(self.folder, machine)
     }
@@ -394,7 +394,7 @@ impl LocalClusterBringUp<'_> {
             .await?;
         let text = kubeconfig::kubeconfig_text_from_response(target, response)?;
         let path = self.folder.join("kubeconfig");
-        files::write_atomically(&path, text.as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&path, text.as_bytes(), FilePermissions::Owner)?;
         Ok(path.display().to_string())
     }
 }

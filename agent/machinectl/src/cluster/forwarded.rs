@@ -8,7 +8,7 @@ use crate::target::Target;
 
 /// Returns the localhost URL that is forwarded to the machine's API server, or `None` if the
 /// machine is not in a local cluster.
-pub(crate) fn forwarded_api_url(target: &Target) -> Option<String> {
+pub(crate) fn port_forwarded_kube_api_url(target: &Target) -> Option<String> {
     let address = target.address();
     let clusters = state::load_all_clusters().ok()?;
     let clusters = clusters

@@ -112,7 +112,8 @@ mod tests {
         let manifest =
             "kubernetes v1.37.3\netcd v3.7.4\nolder-kubernetes v1.36.8\nolder-etcd v3.6.9\n";
         let path = image.file_path("manifest");
-        files::write_atomically(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
+        files::write_atomically(&path, manifest.as_bytes(), files::FilePermissions::Everyone)
+            .unwrap();
         assert_eq!(image.select_kubernetes_version(None).unwrap(), "v1.37.3");
         for version in ["v1.37.3", "v1.37", "v1.36.8", "v1.36"] {
             assert_eq!(
@@ -143,7 +144,8 @@ mod tests {
 
         let manifest = "kubernetes v1.36.8\nusr 300M, hash tree 3M\n";
         let path = folder.path().join("manifest");
-        files::write_atomically(&path, manifest.as_bytes(), files::FileAccess::Everyone).unwrap();
+        files::write_atomically(&path, manifest.as_bytes(), files::FilePermissions::Everyone)
+            .unwrap();
         assert_eq!(image.select_kubernetes_version(None).unwrap(), "v1.36.8");
         assert_eq!(
             image.select_kubernetes_version(Some("v1.36.8")).unwrap(),

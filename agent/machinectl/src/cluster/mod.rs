@@ -18,7 +18,7 @@ mod tpm;
 mod vm;
 
 use args::LocalClusterCommand;
-pub(crate) use forwarded::forwarded_api_url;
+pub(crate) use forwarded::port_forwarded_kube_api_url;
 
 use crate::args::GlobalArgs;
 use crate::failure::Failure;

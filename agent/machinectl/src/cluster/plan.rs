@@ -2,13 +2,13 @@
 
 use std::net::TcpListener;
 
-use machine_config::generate::{self, ClusterDescription, NodeDescription};
+use machine_config::generate::{self, ClusterGenerationInput, NodeHostnameAndRole};
 use machine_config::{ClusterSecrets, KubernetesVersion, Role};
 use machine_pki::Secret;
 use serde_json::{Value, json};
 
 use super::args::CreateClusterArgs;
-use super::probe::HostSpeed;
+use super::probe::MeasuredVmSpeed;
 use super::state::{LocalCluster, VirtualMachine};
 use crate::failure::Failure;
 use crate::files;
@@ -121,7 +121,7 @@ pub(super) fn generate_configs(
     secrets: &ClusterSecrets,
     args: &CreateClusterArgs,
     version: &str,
-    speed: HostSpeed,
+    speed: MeasuredVmSpeed,
 ) -> Result<Vec<Secret>, Failure> {
     let first = state
         .machines
@@ -135,7 +135,7 @@ pub(super) fn generate_configs(
             .machines
             .iter()
             .enumerate()
-            .map(|(index, machine)| NodeDescription {
+            .map(|(index, machine)| NodeHostnameAndRole {
                 hostname: machine.name.clone(),
                 role: if index < usize::from(args.control_planes) {
                     Role::ControlPlane
@@ -143,7 +143,7 @@ pub(super) fn generate_configs(
                     Role::Worker
                 },
             });
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         name: state.name.clone(),
         endpoint: format!(
             "{}:6443",
@@ -164,7 +164,7 @@ pub(super) fn generate_configs(
             .collect(),
         // Otherwise a cluster without workers could not run any workload.
         allow_scheduling_on_control_planes: args.workers == 0,
-        ..ClusterDescription::default()
+        ..ClusterGenerationInput::default()
     };
     let generated =
         generate::generate_node_documents(&description, secrets, std::time::SystemTime::now())
@@ -200,7 +200,7 @@ pub(super) fn generate_configs(
 fn flags_to_disable(
     args: &CreateClusterArgs,
     version: &str,
-    speed: HostSpeed,
+    speed: MeasuredVmSpeed,
 ) -> Vec<(&'static str, &'static str)> {
     if speed.kvm {
         return Vec::new();
@@ -220,7 +220,7 @@ fn flags_to_disable(
 
 /// Returns the control plane's startup timeout in seconds, or `None` with KVM. It is kubeadm's four
 /// minutes, scaled by the host's slowness and by the number of machines that share its CPUs.
-fn emulated_start_timeout(state: &LocalCluster, speed: HostSpeed) -> Option<u64> {
+fn emulated_start_timeout(state: &LocalCluster, speed: MeasuredVmSpeed) -> Option<u64> {
     let machines = u64::try_from(state.machines.len()).unwrap_or(1);
     let seconds = speed.scaled_timeout(240 * machines).as_secs();
     (!speed.kvm).then(|| seconds.clamp(240, 3600))
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn without_kvm_single_control_plane_leader_election_and_old_api_fairness_are_disabled() {
-        let speed = |kvm| HostSpeed { kvm, factor: 1.0 };
+        let speed = |kvm| MeasuredVmSpeed { kvm, factor: 1.0 };
         let (one, three) = (args(1, 0), args(3, 0));
         let fairness = ("apiServer", "enable-priority-and-fairness");
         assert_eq!(flags_to_disable(&one, "v1.20.2", speed(false)).len(), 3);
@@ -324,7 +324,7 @@ mod tests {
             let args = args(control_planes, workers);
             let count = usize::from(control_planes + workers);
             let state = new_local_cluster_state(&args).unwrap();
-            let speed = HostSpeed { kvm, factor: 1.0 };
+            let speed = MeasuredVmSpeed { kvm, factor: 1.0 };
             let newest = KubernetesVersion::NEWEST.to_string();
             let documents = generate_configs(&state, &secrets, &args, &newest, speed).unwrap();
             assert_eq!(documents.len(), count);
@@ -336,7 +336,7 @@ mod tests {
                 let config: Value = serde_saphyr::from_str(config).unwrap();
                 let control_plane = bundle.config.role().is_control_plane();
                 assert_eq!(control_plane, machine.name.starts_with("cp"));
-                let emulated = HostSpeed {
+                let emulated = MeasuredVmSpeed {
                     kvm: false,
                     ..speed
                 };

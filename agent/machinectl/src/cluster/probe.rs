@@ -29,14 +29,14 @@ const EMULATED_CPU_MODEL: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+a
 /// The measured speed of virtual machines on this host, and whether they use KVM.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct HostSpeed {
+pub(super) struct MeasuredVmSpeed {
     /// Whether machines run with KVM acceleration rather than software emulation.
     pub(super) kvm: bool,
     /// How many times slower this host is than typical hardware. Timeouts are multiplied by this.
     pub(super) factor: f64,
 }
 
-impl HostSpeed {
+impl MeasuredVmSpeed {
     /// Scales a timeout of `seconds` on typical hardware to this host's speed.
     pub(super) fn scaled_timeout(self, seconds: u64) -> Duration {
         Duration::from_secs(seconds).mul_f64(self.factor)
@@ -78,23 +78,25 @@ impl HostSpeed {
 
 /// Measures the host's speed by booting only the image's kernel: with KVM if that works, otherwise
 /// emulated.
-pub(super) async fn measure_host_speed(image: &NodeImageDirectory) -> Result<HostSpeed, Failure> {
+pub(super) async fn measure_host_speed(
+    image: &NodeImageDirectory,
+) -> Result<MeasuredVmSpeed, Failure> {
     let kvm_cache = KvmFailureCache::for_qemu_binary(vm::QEMU_BINARY);
     let kvm_known_broken = kvm_cache
         .as_ref()
         .is_some_and(KvmFailureCache::is_known_broken);
     if Path::new("/dev/kvm").exists() && !kvm_known_broken {
-        let speed = HostSpeed {
+        let speed = MeasuredVmSpeed {
             kvm: true,
             factor: 1.0,
         };
         if let Some(boot_time) =
             time_kernel_boot(image, speed, machine_kvm::KVM_PROBE_TIMEOUT).await?
         {
-            return Ok(HostSpeed::from_boot_time(true, boot_time));
+            return Ok(MeasuredVmSpeed::from_boot_time(true, boot_time));
         }
     }
-    let speed = HostSpeed {
+    let speed = MeasuredVmSpeed {
         kvm: false,
         factor: 1.0,
     };
@@ -103,7 +105,7 @@ pub(super) async fn measure_host_speed(image: &NodeImageDirectory) -> Result<Hos
             if let Some(kvm_cache) = kvm_cache.filter(|_| !kvm_known_broken) {
                 kvm_cache.record_failure(boot_time);
             }
-            Ok(HostSpeed::from_boot_time(false, boot_time))
+            Ok(MeasuredVmSpeed::from_boot_time(false, boot_time))
         }
         None => Err(Failure::failed(
             "the node image's kernel does not boot in QEMU, even with emulation",
@@ -118,7 +120,7 @@ pub(super) async fn measure_host_speed(image: &NodeImageDirectory) -> Result<Hos
 /// system. Returns `None` if it does not get that far.
 async fn time_kernel_boot(
     image: &NodeImageDirectory,
-    speed: HostSpeed,
+    speed: MeasuredVmSpeed,
     timeout: Duration,
 ) -> Result<Option<Duration>, Failure> {
     let started = Instant::now();
@@ -164,11 +166,11 @@ mod tests {
 
     #[test]
     fn deadlines_scale_up_on_slow_hosts_and_never_shrink() {
-        let fast = HostSpeed::from_boot_time(true, Duration::from_millis(300));
+        let fast = MeasuredVmSpeed::from_boot_time(true, Duration::from_millis(300));
         assert_eq!(fast.scaled_timeout(60), Duration::from_secs(60));
-        let slow = HostSpeed::from_boot_time(false, Duration::from_secs(15));
+        let slow = MeasuredVmSpeed::from_boot_time(false, Duration::from_secs(15));
         assert_eq!(slow.scaled_timeout(60), Duration::from_secs(600));
-        let emulated = HostSpeed::from_boot_time(false, Duration::from_secs(2));
+        let emulated = MeasuredVmSpeed::from_boot_time(false, Duration::from_secs(2));
         assert_eq!(emulated.scaled_timeout(60), Duration::from_secs(300));
     }
 }

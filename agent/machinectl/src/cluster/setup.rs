@@ -10,13 +10,13 @@ use machine_pki::Secret;
 
 use super::args::CreateClusterArgs;
 use super::plan;
-use super::probe::HostSpeed;
+use super::probe::MeasuredVmSpeed;
 use super::state::{self, LocalCluster};
 use crate::command;
 use crate::context::Context;
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::identity::{self, ClientCertSpec};
 use crate::session;
 
@@ -24,7 +24,7 @@ const SECRETS_FILE: &str = "secrets.yaml";
 
 /// Everything that is needed to bring up a local cluster: its state, secrets, machine configs and
 /// client context.
-pub(super) struct ClusterSetup {
+pub(super) struct LocalClusterStateAndConfigs {
     pub(super) state: LocalCluster,
     pub(super) secrets: ClusterSecrets,
     /// One config per machine, in the order of `state.machines`.
@@ -52,9 +52,9 @@ pub(super) fn create_secrets_configs_and_context(
     state: LocalCluster,
     args: &CreateClusterArgs,
     version: &str,
-    speed: HostSpeed,
+    speed: MeasuredVmSpeed,
     folder: &Path,
-) -> Result<ClusterSetup, Failure> {
+) -> Result<LocalClusterStateAndConfigs, Failure> {
     let text = generate::generate_secrets_yaml(SystemTime::now()).map_err(|error| {
         Failure::failed(format!("cannot generate the cluster's secrets: {error}"))
     })?;
@@ -72,16 +72,16 @@ pub(super) fn create_secrets_configs_and_context(
     contexts.add_or_replace(context.clone(), false)?;
     contexts.make_current(&args.name)?;
 
-    files::create_dirs(folder, FileAccess::Owner)?;
+    files::create_dirs(folder, FilePermissions::Owner)?;
     state.save(folder)?;
     let path = folder.join(SECRETS_FILE);
-    files::write_atomically(&path, text.expose().as_bytes(), FileAccess::Owner)?;
+    files::write_atomically(&path, text.expose().as_bytes(), FilePermissions::Owner)?;
     for (machine, config) in state.machines.iter().zip(&configs) {
         let path = folder.join(format!("{}.yaml", machine.name));
-        files::write_atomically(&path, config.expose().as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&path, config.expose().as_bytes(), FilePermissions::Owner)?;
     }
     contexts.save()?;
-    Ok(ClusterSetup {
+    Ok(LocalClusterStateAndConfigs {
         state,
         secrets,
         configs,
@@ -94,7 +94,7 @@ pub(super) fn create_secrets_configs_and_context(
 pub(super) fn load_interrupted_setup(
     folder: &Path,
     args: &CreateClusterArgs,
-) -> Result<Option<ClusterSetup>, Failure> {
+) -> Result<Option<LocalClusterStateAndConfigs>, Failure> {
     if folder.symlink_metadata().is_err() {
         return Ok(None);
     }
@@ -137,7 +137,7 @@ pub(super) fn load_interrupted_setup(
         files::read_text(&path).map(Secret::new)
     };
     let configs: Result<Vec<_>, _> = state.machines.iter().map(config).collect();
-    Ok(Some(ClusterSetup {
+    Ok(Some(LocalClusterStateAndConfigs {
         configs: configs.map_err(unusable)?,
         context: ensure_context(&state, &secrets)?,
         secrets,

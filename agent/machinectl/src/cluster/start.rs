@@ -7,10 +7,10 @@ use std::time::Instant;
 use machine_pki::Secret;
 
 use super::args::StartClusterArgs;
-use super::create::{ENROLMENT_BUNDLE_LIFETIME, LocalClusterBringUp};
+use super::create::{ENROLMENT_BUNDLE_LIFETIME, LocalClusterStartContext};
 use super::image::NodeImageDirectory;
 use super::manage;
-use super::probe::HostSpeed;
+use super::probe::MeasuredVmSpeed;
 use super::state::{LocalCluster, VirtualMachine};
 use super::vm::{self, SharedVmOptions, VmFiles};
 use crate::args::GlobalArgs;
@@ -84,7 +84,7 @@ async fn enrol_again(
     folder: &Path,
     state: &LocalCluster,
     machine: &VirtualMachine,
-    speed: HostSpeed,
+    speed: MeasuredVmSpeed,
 ) -> Result<(), Failure> {
     let path = folder.join(format!("{}.yaml", machine.name));
     let config = Secret::new(files::read_text(&path)?);
@@ -102,7 +102,7 @@ async fn enrol_again(
         ))
     })?;
     let started = Instant::now();
-    let cluster = LocalClusterBringUp {
+    let cluster = LocalClusterStartContext {
         folder,
         state: state.clone(),
         session: Session::from_context(context, session::timeouts_from_args(global_args)),

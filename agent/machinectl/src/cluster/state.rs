@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::args::VmHardware;
-use super::probe::HostSpeed;
+use super::probe::MeasuredVmSpeed;
 use crate::context::xdg_dir;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 
 /// The stored description of a local cluster: the content of its `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(super) struct VmBootSettings {
     /// The virtual hardware of each machine.
     pub(super) size: VmHardware,
     /// The host's measured speed, and whether KVM is used.
-    pub(super) speed: HostSpeed,
+    pub(super) speed: MeasuredVmSpeed,
 }
 
 /// The stored description of one virtual machine in a local cluster.
@@ -107,7 +107,7 @@ impl LocalCluster {
                 "cannot write the local cluster's state file {STATE_FILE}: {error}"
             ))
         })?;
-        files::write_atomically(&folder.join(STATE_FILE), &text, FileAccess::Owner)
+        files::write_atomically(&folder.join(STATE_FILE), &text, FilePermissions::Owner)
     }
 
     /// Reads the cluster's state file from `folder`.

@@ -8,18 +8,18 @@ use tokio::process::{Child, Command};
 
 use super::process;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 
 /// How long swtpm has to create its control socket.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The TPM of one machine. Its state is kept across reboots, in the directory `NAME.tpm`.
-pub(super) struct Tpm<'a> {
+pub(super) struct EmulatedTpm<'a> {
     cluster_folder: &'a Path,
     machine: &'a str,
 }
 
-impl<'a> Tpm<'a> {
+impl<'a> EmulatedTpm<'a> {
     pub(super) fn new(cluster_folder: &'a Path, machine: &'a str) -> Self {
         Self {
             cluster_folder,
@@ -46,7 +46,7 @@ impl<'a> Tpm<'a> {
     /// If swtpm is not installed or does not start, prints a warning and returns no arguments.
     pub(super) async fn start(&self) -> Result<Vec<String>, Failure> {
         self.stop().await?;
-        files::create_dirs(&self.directory(), FileAccess::Owner)?;
+        files::create_dirs(&self.directory(), FilePermissions::Owner)?;
         if let Err(reason) = self.run_swtpm().await {
             crate::tell!(
                 "{}: warning: starting without a TPM: {reason}. UEFI firmware waits for the missing TPM, \

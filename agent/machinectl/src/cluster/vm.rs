@@ -10,12 +10,12 @@ use tokio::process::Command;
 
 use super::args::VmHardware;
 use super::image::NodeImageDirectory;
-use super::probe::HostSpeed;
+use super::probe::MeasuredVmSpeed;
 use super::process;
 use super::state::VirtualMachine;
-use super::tpm::Tpm;
+use super::tpm::EmulatedTpm;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 
 /// The QEMU binary. The node image is built for x86-64.
 pub(super) const QEMU_BINARY: &str = "qemu-system-x86_64";
@@ -112,8 +112,8 @@ impl VmFiles {
         process::running_pid_from_file(&self.file("pid"))
     }
 
-    fn tpm(&self) -> Tpm<'_> {
-        Tpm::new(&self.folder, &self.name)
+    fn tpm(&self) -> EmulatedTpm<'_> {
+        EmulatedTpm::new(&self.folder, &self.name)
     }
 }
 
@@ -148,7 +148,7 @@ pub(super) struct SharedVmOptions<'a> {
     /// The node image that the machines boot.
     pub(super) image: &'a NodeImageDirectory,
     /// The host's speed, and whether KVM is used.
-    pub(super) speed: HostSpeed,
+    pub(super) speed: MeasuredVmSpeed,
     /// The virtual hardware of each machine.
     pub(super) size: &'a VmHardware,
     /// The loopback port of the network between the machines, if there are several.
@@ -177,7 +177,7 @@ pub(super) async fn create_disk_and_boot_files(
                 files::describe_io_error(&error)
             ))
         })?;
-        files::write_atomically(&vm_files.file("vars"), &template, FileAccess::Owner)?;
+        files::write_atomically(&vm_files.file("vars"), &template, FilePermissions::Owner)?;
         vm_files.tpm().erase().await?;
     }
 
@@ -189,7 +189,7 @@ pub(super) async fn create_disk_and_boot_files(
     files::write_atomically(
         &vm_files.file("smbios"),
         credential.expose().as_bytes(),
-        FileAccess::Owner,
+        FilePermissions::Owner,
     )
 }
 
@@ -253,7 +253,7 @@ Restart=always
 
 /// Returns the kernel command line. Without KVM, it enables the clock unit and disables CPU
 /// mitigations, because an emulated CPU does not speculate.
-fn kernel_cmdline(arguments: &str, speed: HostSpeed) -> String {
+fn kernel_cmdline(arguments: &str, speed: MeasuredVmSpeed) -> String {
     if speed.kvm {
         return arguments.to_owned();
     }
@@ -262,7 +262,7 @@ fn kernel_cmdline(arguments: &str, speed: HostSpeed) -> String {
 
 /// Returns the SMBIOS string that passes the clock unit to an emulated machine as a systemd
 /// credential. It contains no secret.
-fn clock_unit_credential(speed: HostSpeed) -> Option<String> {
+fn clock_unit_credential(speed: MeasuredVmSpeed) -> Option<String> {
     let unit = data_encoding::BASE64.encode(HOST_CLOCK_UNIT.as_bytes());
     (!speed.kvm).then(|| {
         format!("type=11,value=io.systemd.credential.binary:systemd.extra-unit.host-clock.service={unit}")

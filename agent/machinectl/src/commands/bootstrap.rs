@@ -30,7 +30,7 @@ pub(super) async fn run(common: &GlobalArgs, wait: WaitArgs) -> Result<(), Failu
         ))
         .with_next_step(command!(
             "to see what the machine is waiting for: machinectl status -n {}; to recover a lost cluster: machinectl etcd recover --dry-run -n {}",
-            session.node_arg(&target),
+            session.node_flag_value(&target),
             bootstrapped
         )));
     }

@@ -7,7 +7,7 @@ use clap_mangen::roff::{Roff, roman};
 
 use crate::args::examples;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::name;
 
 /// Prints the completion script for a shell.
@@ -24,7 +24,7 @@ pub(super) fn print_completions(shell: clap_complete::Shell) -> Result<(), Failu
 
 /// Writes one manual page for every command.
 pub(super) fn write_man_pages(folder: &Path) -> Result<(), Failure> {
-    files::create_dirs(folder, FileAccess::Everyone)?;
+    files::create_dirs(folder, FilePermissions::Everyone)?;
     let mut command = examples::command_with_examples();
     command.build();
     let count = write_pages(folder, &command, "")?;
@@ -54,7 +54,7 @@ fn write_pages(folder: &Path, command: &clap::Command, words: &str) -> Result<us
     files::write_atomically(
         &folder.join(format!("{name}.1")),
         &page,
-        FileAccess::Everyone,
+        FilePermissions::Everyone,
     )?;
     let mut count = 1;
     for inner in command

@@ -17,7 +17,7 @@ use machine_pki::{CaKind, Secret};
 use crate::args::{GenEnrolmentArgs, GenSchemaArgs, GenSecretsArgs, GenerateCommand, GlobalArgs};
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::identity;
 
 /// Runs a `gen` subcommand.
@@ -115,7 +115,12 @@ fn write_secret(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> 
     if path == Path::new("-") {
         return files::print_to_stdout(text.expose());
     }
-    files::write_if_absent_or_forced(path, text.expose().as_bytes(), FileAccess::Owner, force)?;
+    files::write_if_absent_or_forced(
+        path,
+        text.expose().as_bytes(),
+        FilePermissions::Owner,
+        force,
+    )?;
     crate::tell!("wrote {}", path.display());
     Ok(())
 }
@@ -131,7 +136,7 @@ fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
     if args.output == Path::new("-") {
         return files::print_to_stdout(&text);
     }
-    files::write_atomically(&args.output, text.as_bytes(), FileAccess::Everyone)?;
+    files::write_atomically(&args.output, text.as_bytes(), FilePermissions::Everyone)?;
     crate::tell!("wrote {}", args.output.display());
     Ok(())
 }

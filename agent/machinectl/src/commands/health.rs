@@ -31,7 +31,7 @@ use crate::wait;
 const READY_STAGE: &str = "ready";
 
 /// The status, version and services that one machine reported for the health check.
-pub(super) struct MachineReport {
+pub(super) struct MachineHealthReport {
     pub(super) status: StatusResponse,
     pub(super) version: VersionResponse,
     pub(super) services: Vec<Service>,
@@ -102,11 +102,11 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
 /// Collects the findings for the client certificate, each machine and the cluster as a whole.
 pub(super) fn collect_findings(
     session: &Session,
-    outcomes: &[MachineOutcome<MachineReport>],
+    outcomes: &[MachineOutcome<MachineHealthReport>],
 ) -> Vec<HealthFinding> {
     let mut findings = check_client_certificate(session);
-    let for_machine = |outcome: &MachineOutcome<MachineReport>| {
-        machine_findings(outcome, &session.node_arg(&outcome.target))
+    let for_machine = |outcome: &MachineOutcome<MachineHealthReport>| {
+        machine_findings(outcome, &session.node_flag_value(&outcome.target))
     };
     findings.extend(outcomes.iter().flat_map(for_machine));
     findings.extend(cluster_findings(outcomes));
@@ -125,12 +125,12 @@ pub(super) fn failure_kind_if_all_failed<T>(outcomes: &[MachineOutcome<T>]) -> O
 async fn connect_and_fetch_report(
     session: &Session,
     target: Target,
-) -> Result<MachineReport, Failure> {
+) -> Result<MachineHealthReport, Failure> {
     fetch_report(&session.connect_allow_unconfigured(&target).await?).await
 }
 
 /// Queries a machine's status, version, services and etcd members over an existing connection.
-pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineReport, Failure> {
+pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineHealthReport, Failure> {
     if link.awaits_enrolment() {
         return Err(
             Failure::failed("the machine is in maintenance mode and has no config yet")
@@ -158,7 +158,7 @@ pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineReport, 
         }
     };
     let members = members.map(|list| list.members);
-    Ok(MachineReport {
+    Ok(MachineHealthReport {
         status,
         version,
         services,
@@ -187,9 +187,12 @@ fn check_client_certificate(session: &Session) -> Vec<HealthFinding> {
     ]
 }
 
-/// Returns the findings for one machine. `node_arg` is the machine's `-n` value for suggested
+/// Returns the findings for one machine. `node_flag_value` is the machine's `-n` value for suggested
 /// commands.
-fn machine_findings(outcome: &MachineOutcome<MachineReport>, node_arg: &str) -> Vec<HealthFinding> {
+fn machine_findings(
+    outcome: &MachineOutcome<MachineHealthReport>,
+    node_flag_value: &str,
+) -> Vec<HealthFinding> {
     let node = outcome.target.label();
     let report = match &outcome.result {
         Ok(report) => report,
@@ -199,8 +202,8 @@ fn machine_findings(outcome: &MachineOutcome<MachineReport>, node_arg: &str) -> 
         }
     };
     let mut findings = condition_findings(node, &report.status);
-    findings.extend(stage_findings(node, node_arg, &report.status));
-    findings.extend(service_findings(node, node_arg, &report.services));
+    findings.extend(stage_findings(node, node_flag_value, &report.status));
+    findings.extend(service_findings(node, node_flag_value, &report.services));
     // A blocked `ready` stage already explains why the node is not Ready.
     let explained =
         |stage: &Stage| stage.name == READY_STAGE && stage.verdict == StageVerdict::Blocked;
@@ -210,7 +213,7 @@ fn machine_findings(outcome: &MachineOutcome<MachineReport>, node_arg: &str) -> 
             HealthFinding::new(node, "node", "Kubernetes does not report the node as Ready");
         findings.push(finding.with_next_step(command!(
             "machinectl logs kubelet --tail 50 -n {}",
-            node_arg
+            node_flag_value
         )));
     }
     if report.status.revert_at_ms != 0 {
@@ -222,7 +225,7 @@ fn machine_findings(outcome: &MachineOutcome<MachineReport>, node_arg: &str) -> 
         );
         findings.push(finding.with_next_step(command!(
             "to keep the config: machinectl confirm -n {}",
-            node_arg
+            node_flag_value
         )));
     }
     findings
@@ -240,7 +243,11 @@ fn condition_findings(node: &str, status: &StatusResponse) -> Vec<HealthFinding>
     conditions.collect()
 }
 
-fn stage_findings(node: &str, node_arg: &str, status: &StatusResponse) -> Vec<HealthFinding> {
+fn stage_findings(
+    node: &str,
+    node_flag_value: &str,
+    status: &StatusResponse,
+) -> Vec<HealthFinding> {
     // Skip held stages: each waits for another stage, which is reported instead.
     let unsettled = status.stages.iter().filter(|stage| {
         !matches!(
@@ -260,13 +267,13 @@ fn stage_findings(node: &str, node_arg: &str, status: &StatusResponse) -> Vec<He
             (true, Some(StageVerdict::Acting)) => {
                 command!(
                     "wait for the machine to finish this reconcile stage: machinectl status --wait -n {}",
-                    node_arg
+                    node_flag_value
                 )
             }
             (true, _) if stage.name == READY_STAGE => {
-                command!("machinectl logs kubelet --tail 50 -n {}", node_arg)
+                command!("machinectl logs kubelet --tail 50 -n {}", node_flag_value)
             }
-            (true, _) => command!("machinectl events -n {}", node_arg),
+            (true, _) => command!("machinectl events -n {}", node_flag_value),
         };
         let cause = format!("{}: {message}", stage.verdict);
         HealthFinding::new(node, format!("stage {}", stage.name), cause).with_next_step(next)
@@ -274,20 +281,24 @@ fn stage_findings(node: &str, node_arg: &str, status: &StatusResponse) -> Vec<He
     findings.collect()
 }
 
-fn service_findings(node: &str, node_arg: &str, services: &[Service]) -> Vec<HealthFinding> {
+fn service_findings(node: &str, node_flag_value: &str, services: &[Service]) -> Vec<HealthFinding> {
     let failed = services
         .iter()
         .filter(|service| service.active_state == "failed");
     let findings = failed.map(|service| {
         let cause = format!("{} ({})", service.active_state, service.result);
         HealthFinding::new(node, format!("service {}", service.name), cause).with_next_step(
-            command!("machinectl logs {} --tail 50 -n {}", service.name, node_arg),
+            command!(
+                "machinectl logs {} --tail 50 -n {}",
+                service.name,
+                node_flag_value
+            ),
         )
     });
     findings.collect()
 }
 
-fn cluster_findings(outcomes: &[MachineOutcome<MachineReport>]) -> Vec<HealthFinding> {
+fn cluster_findings(outcomes: &[MachineOutcome<MachineHealthReport>]) -> Vec<HealthFinding> {
     let mut findings = Vec::new();
     let report: Vec<_> = fleet::successes(outcomes).collect();
     let rollout = display::freshest_rollout_status(report.iter().map(|(_, report)| &report.status));

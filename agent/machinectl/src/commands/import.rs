@@ -22,7 +22,7 @@ use crate::args::{ImportCommand, ImportKubeadmArgs, MachineRole};
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 
 /// Runs an `import` subcommand.
 pub(super) fn run(command: ImportCommand) -> Result<(), Failure> {
@@ -124,7 +124,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
             args,
             tool,
             &version_flag,
-            &retry::MissingSecretsReason::default(),
+            &retry::ExistingSecretsRequiredReason::default(),
         );
         let force = if args.place.force { "" } else { " --force" };
         crate::tell!(
@@ -148,12 +148,12 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
         std::slice::from_ref(&documents),
         args.place.force,
     )?;
-    files::create_dirs(&folder, FileAccess::Owner)?;
+    files::create_dirs(&folder, FilePermissions::Owner)?;
     if let Some(text) = &text {
         files::write_if_absent_or_forced(
             &secrets_path,
             text.expose().as_bytes(),
-            FileAccess::Owner,
+            FilePermissions::Owner,
             false,
         )?;
         crate::tell!(
@@ -163,7 +163,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     }
     let stream = documents.to_yaml_stream();
     files::back_up_if_changed(&path, stream.expose().as_bytes())?;
-    files::write_atomically(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
+    files::write_atomically(&path, stream.expose().as_bytes(), FilePermissions::Owner)?;
     crate::tell!("wrote {} ({role})", path.display());
     if text.is_some() {
         let add = command!(

@@ -183,7 +183,7 @@ async fn install_machine(
                     if !new_plan.mirror_device.is_empty() {
                         let mirror = describe_target_disk(&new_plan, &new_plan.mirror_device);
                         progress.print_if_changed("mirror", &mirror);
-                    } else if document.is_some_and(ConfigDocument::has_mirror)
+                    } else if document.is_some_and(ConfigDocument::has_mirror_disk)
                         && !new_plan.disks.is_empty()
                     {
                         progress.print_if_changed("mirror", "warning: no other disk matches machine.install.mirror, so the mirror starts degraded");

@@ -7,7 +7,7 @@ use machined_proto::v1::KubeconfigRequest;
 use crate::args::{GlobalArgs, KubeconfigArgs};
 use crate::context;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::kubeconfig::{self, MergeOptions};
 use crate::session::Session;
 
@@ -36,7 +36,7 @@ pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(),
         message: format!("{}: {}", path.display(), failure.message),
         ..failure
     })?;
-    files::write_atomically(&path, merged.text.as_bytes(), FileAccess::Owner)?;
+    files::write_atomically(&path, merged.text.as_bytes(), FilePermissions::Owner)?;
     crate::tell!(
         "wrote kubeconfig context {} to {}",
         merged.context,

@@ -4,7 +4,7 @@
 use machined_proto::v1::{InspectRequest, Intermediate};
 use serde_json::{Map, Value, json};
 
-use crate::args::{GlobalArgs, OutputFormat, PlanArgs, PlanView};
+use crate::args::{GlobalArgs, OutputFormat, PlanArgs, PlanOutputSection};
 use crate::failure::Failure;
 use crate::files;
 use crate::fleet;
@@ -18,9 +18,9 @@ pub(super) async fn print_reconcile_plan_or_state(
 ) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let what = match args.what {
-        PlanView::Plan => Intermediate::Plan,
-        PlanView::Desired => Intermediate::Desired,
-        PlanView::Observed => Intermediate::Observed,
+        PlanOutputSection::Plan => Intermediate::Plan,
+        PlanOutputSection::Desired => Intermediate::Desired,
+        PlanOutputSection::Observed => Intermediate::Observed,
     };
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         let link = session.connect(&target).await?;
@@ -39,7 +39,7 @@ pub(super) async fn print_reconcile_plan_or_state(
     .await;
     if matches!(
         (args.what, args.output.format),
-        (PlanView::Plan, OutputFormat::Table)
+        (PlanOutputSection::Plan, OutputFormat::Table)
     ) {
         for (node, plan) in fleet::successes(&outcomes) {
             files::print_to_stdout(&format_unsettled_stages(node, plan)?)?;

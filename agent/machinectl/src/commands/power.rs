@@ -126,7 +126,7 @@ fn report_rolling_reboot(
     let next = (!remaining.is_empty()).then(|| {
         let nodes: Vec<_> = remaining
             .iter()
-            .map(|target| session.node_arg(target))
+            .map(|target| session.node_flag_value(target))
             .collect();
         let command =
             command!("machinectl reboot -n {}", nodes.join(",")) + &args.power.drain.as_flags();

@@ -236,7 +236,7 @@ fn confirm(serial: &str) -> Result<(), Failure> {
         )
         .with_next_step("to confirm without a prompt, run the same command with --yes"));
     }
-    if super::reset::user_types(serial) {
+    if super::reset::confirm_by_typing(serial) {
         Ok(())
     } else {
         Err(Failure::failed(

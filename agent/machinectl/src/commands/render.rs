@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::args::RenderArgs;
 use crate::documents::{self, ConfigDocument};
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::output::pluralize;
 
 /// Stands in for a machine's unknown address. It is from the range reserved for documentation, so
@@ -170,9 +170,9 @@ fn write_rendered(
 ) -> Result<(), Failure> {
     for file in files {
         let access = if file.mode & 0o077 == 0 {
-            FileAccess::Owner
+            FilePermissions::Owner
         } else {
-            FileAccess::Everyone
+            FilePermissions::Everyone
         };
         let path = folder.join(file.path.trim_start_matches('/'));
         files::write_atomically(&path, file_text(args, file).as_bytes(), access)?;
@@ -180,7 +180,7 @@ fn write_rendered(
     crate::tell!("wrote {} files under {}", files.len(), folder.display());
     let manifest = folder.join(OBJECTS_FILE);
     if !objects.is_empty() {
-        files::write_atomically(&manifest, objects.as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&manifest, objects.as_bytes(), FilePermissions::Owner)?;
         crate::tell!(
             "wrote the cluster's rendered Kubernetes manifests to {}",
             manifest.display()

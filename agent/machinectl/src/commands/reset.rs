@@ -157,7 +157,7 @@ fn format_lost_and_kept(previews: &[MachineOutcome<ResetResponse>]) -> String {
 }
 
 /// Prompts the user to confirm a destructive change by typing `expected`.
-pub(super) fn user_types(expected: &str) -> bool {
+pub(super) fn confirm_by_typing(expected: &str) -> bool {
     crate::tell!("This cannot be undone. To continue, type {expected}");
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).is_ok() && line.trim() == expected
@@ -175,7 +175,7 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
         .map(Target::label)
         .collect::<Vec<_>>()
         .join(",");
-    if user_types(&names) {
+    if confirm_by_typing(&names) {
         Ok(())
     } else {
         Err(Failure::failed(

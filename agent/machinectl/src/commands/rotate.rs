@@ -14,7 +14,7 @@ use crate::args::{RotateCommand, RotateEncryptionKeyArgs};
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 
 /// The command that rewrites every Secret unchanged, so that the API server re-encrypts it with the
 /// current key.
@@ -227,7 +227,7 @@ fn write_keys<'a>(
 ) -> Result<(), Failure> {
     let new = paths.map(|path| Ok((path, text_with_keys(path, keys)?)));
     for (path, text) in new.collect::<Result<Vec<_>, Failure>>()? {
-        files::write_atomically(path, text.expose().as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(path, text.expose().as_bytes(), FilePermissions::Owner)?;
         crate::tell!("wrote {}", path.display());
     }
     Ok(())

@@ -359,7 +359,7 @@ async fn wait_for_health_checks(
                     );
                     return Err(Failure::failed(message).with_next_step(command!(
                         "machinectl logs machined-trial --boot=-1 -n {}",
-                        session.node_arg(target)
+                        session.node_flag_value(target)
                     )));
                 }
                 _ => {}
@@ -415,7 +415,7 @@ fn report_results(
     let nodes: Vec<_> = done
         .not_started
         .iter()
-        .map(|target| session.node_arg(target))
+        .map(|target| session.node_flag_value(target))
         .collect();
     let next = (!nodes.is_empty()).then(|| {
         let resume_command =

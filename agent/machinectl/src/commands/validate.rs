@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_config::{Problem, generate};
+use machine_config::{ConfigValidationError, generate};
 use serde_json::{Value, json};
 
 use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
@@ -95,7 +95,7 @@ fn machine_to_json(document: &ConfigDocument, warnings: &[String]) -> Value {
 }
 
 fn refusal_to_json(refusal: &InvalidFile) -> Value {
-    let problem = |(file, problem): &(PathBuf, Problem)| {
+    let problem = |(file, problem): &(PathBuf, ConfigValidationError)| {
         json!({
             "file": file,
             "line": problem.line,

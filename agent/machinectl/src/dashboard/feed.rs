@@ -34,7 +34,7 @@ const SELECTION_DEBOUNCE: Duration = Duration::from_millis(250);
 const LOG_TAIL_LINES: u32 = 200;
 
 /// The background tasks that fetch the dashboard's data. Dropping this value stops them.
-pub(super) struct DashboardFeed {
+pub(super) struct DashboardFetchTasks {
     session: Arc<Session>,
     targets: Arc<[Target]>,
     updates: Sender<FeedUpdate>,
@@ -42,7 +42,7 @@ pub(super) struct DashboardFeed {
     subscription: Option<(TabSubscription, AbortHandle)>,
 }
 
-impl DashboardFeed {
+impl DashboardFetchTasks {
     /// Starts polling the status of every machine.
     pub(super) fn start(
         session: Session,

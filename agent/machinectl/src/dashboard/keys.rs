@@ -6,7 +6,7 @@ use super::state::{DetailTab, NavigationAction};
 
 /// The effect of a terminal event on the dashboard.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum InputEffect {
+pub(super) enum TerminalEventOutcome {
     Quit,
     Action(NavigationAction),
     /// No action. The dashboard still redraws, because the terminal may have been resized.
@@ -16,15 +16,15 @@ pub(super) enum InputEffect {
 /// How many lines Page Up and Page Down scroll.
 const PAGE_LINES: isize = 10;
 
-pub(super) fn interpret_event(event: &Event) -> InputEffect {
+pub(super) fn interpret_event(event: &Event) -> TerminalEventOutcome {
     let Event::Key(key) = event else {
-        return InputEffect::Redraw;
+        return TerminalEventOutcome::Redraw;
     };
     if key.kind == KeyEventKind::Release {
-        return InputEffect::Redraw;
+        return TerminalEventOutcome::Redraw;
     }
     if is_quit_key(key) {
-        return InputEffect::Quit;
+        return TerminalEventOutcome::Quit;
     }
     let action = match key.code {
         KeyCode::Up | KeyCode::Char('k') => NavigationAction::MoveMachine(-1),
@@ -40,9 +40,9 @@ pub(super) fn interpret_event(event: &Event) -> InputEffect {
             let at = usize::from(digit as u8 - b'1');
             NavigationAction::SelectTab(DetailTab::TABS_WITH_LABELS[at].0)
         }
-        _ => return InputEffect::Redraw,
+        _ => return TerminalEventOutcome::Redraw,
     };
-    InputEffect::Action(action)
+    TerminalEventOutcome::Action(action)
 }
 
 fn is_quit_key(key: &KeyEvent) -> bool {
@@ -61,18 +61,24 @@ mod tests {
     #[test]
     fn q_and_ctrl_c_quit_down_selects_the_next_machine_and_3_opens_logs() {
         let key = |code| interpret_event(&Event::Key(KeyEvent::new(code, KeyModifiers::NONE)));
-        assert_eq!(key(KeyCode::Char('q')), InputEffect::Quit);
-        assert_eq!(key(KeyCode::Char('c')), InputEffect::Redraw);
+        assert_eq!(key(KeyCode::Char('q')), TerminalEventOutcome::Quit);
+        assert_eq!(key(KeyCode::Char('c')), TerminalEventOutcome::Redraw);
         assert_eq!(
             key(KeyCode::Down),
-            InputEffect::Action(NavigationAction::MoveMachine(1))
+            TerminalEventOutcome::Action(NavigationAction::MoveMachine(1))
         );
         assert_eq!(
             key(KeyCode::Char('3')),
-            InputEffect::Action(NavigationAction::SelectTab(DetailTab::Logs))
+            TerminalEventOutcome::Action(NavigationAction::SelectTab(DetailTab::Logs))
         );
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-        assert_eq!(interpret_event(&Event::Key(control)), InputEffect::Quit);
-        assert_eq!(interpret_event(&Event::Resize(80, 24)), InputEffect::Redraw);
+        assert_eq!(
+            interpret_event(&Event::Key(control)),
+            TerminalEventOutcome::Quit
+        );
+        assert_eq!(
+            interpret_event(&Event::Resize(80, 24)),
+            TerminalEventOutcome::Redraw
+        );
     }
 }

@@ -20,8 +20,8 @@ use crate::args::GlobalArgs;
 use crate::failure::Failure;
 use crate::files::describe_io_error;
 use crate::session::Session;
-use feed::DashboardFeed;
-use keys::InputEffect;
+use feed::DashboardFetchTasks;
+use keys::TerminalEventOutcome;
 use state::{Dashboard, FeedUpdate};
 use view::Theme;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(common: &GlobalArgs) -> Result<(), Failure> {
     let names = targets.iter().map(|target| target.label().to_owned());
     let dashboard = Dashboard::new(&session.context.name, names);
     let (send, updates) = mpsc::channel(256);
-    let feed = DashboardFeed::start(session, targets, send);
+    let feed = DashboardFetchTasks::start(session, targets, send);
     let failed = |error: std::io::Error| {
         Failure::failed(format!(
             "cannot draw the dashboard on the terminal: {}",
@@ -69,7 +69,7 @@ pub(crate) async fn run(common: &GlobalArgs) -> Result<(), Failure> {
 async fn event_loop(
     terminal: &mut DefaultTerminal,
     mut dashboard: Dashboard,
-    mut feed: DashboardFeed,
+    mut feed: DashboardFetchTasks,
     mut updates: Receiver<FeedUpdate>,
 ) -> std::io::Result<()> {
     // Install the signal handlers before the first frame, so that the terminal is restored when the
@@ -92,9 +92,9 @@ async fn event_loop(
             _ = hung_up.recv() => return Ok(()),
             event = events.recv() => match event.as_ref().map(keys::interpret_event) {
                 // `None` means that terminal input has closed.
-                None | Some(InputEffect::Quit) => return Ok(()),
-                Some(InputEffect::Action(action)) => dashboard.apply_action(action),
-                Some(InputEffect::Redraw) => {}
+                None | Some(TerminalEventOutcome::Quit) => return Ok(()),
+                Some(TerminalEventOutcome::Action(action)) => dashboard.apply_action(action),
+                Some(TerminalEventOutcome::Redraw) => {}
             },
             Some(update) = updates.recv() => {
                 dashboard.apply_update(update, drawn);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
-use machine_pki::code::{EnrolmentCode, ProofSender};
+use machine_pki::code::{EnrolmentCode, EnrolmentProofSender};
 use machine_pki::{CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, TlsUsage};
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use machined_proto::v1::machine_service_server::{MachineService, MachineServiceServer};
@@ -314,11 +314,13 @@ impl EnrolmentService for FakeMachine {
             return answer(ProveResponse { proof });
         };
         let code = EnrolmentCode::parse(code).unwrap();
-        if !code.verify_proof(ProofSender::Client, &exporter, &proof) {
+        if !code.verify_proof(EnrolmentProofSender::Client, &exporter, &proof) {
             return Err(Status::permission_denied("the proof does not fit"));
         }
         answer(ProveResponse {
-            proof: code.compute_proof(ProofSender::Machine, &exporter).to_vec(),
+            proof: code
+                .compute_proof(EnrolmentProofSender::Machine, &exporter)
+                .to_vec(),
         })
     }
     async fn enrol(&self, request: Request<EnrolRequest>) -> Answer<EnrolResponse> {

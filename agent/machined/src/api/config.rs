@@ -4,8 +4,8 @@
 mod key_removal;
 
 use machine_plan::config_change::{
-    check_disk_layout, check_key_changes, check_kubernetes_version, check_no_etcd_downgrade,
-    check_same_cas, check_same_role_and_cluster,
+    check_disk_layout, check_encryption_and_signing_keys, check_kubernetes_version,
+    check_no_etcd_downgrade, check_same_cas, check_same_role_and_cluster,
 };
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -111,10 +111,12 @@ fn check_and_store(
             .map_err(convert::config_conflict_status)?;
         check_same_cas(&current.bundle, &new.bundle).map_err(convert::config_conflict_status)?;
         if new.mode != ActivationMode::Staged {
-            document::reject_unsupported_kubernetes(ledger.version_mismatch(&new.bundle.config))?;
+            document::reject_unsupported_kubernetes(
+                ledger.kubernetes_version_mismatch(&new.bundle.config),
+            )?;
         }
         let is_try = matches!(new.mode, ActivationMode::Try { .. });
-        check_key_changes(&current.bundle, &new.bundle, is_try)
+        check_encryption_and_signing_keys(&current.bundle, &new.bundle, is_try)
             .map_err(convert::config_conflict_status)?;
         let mut effective = new.bundle.clone();
         effective.config = ledger.resolve_config_versions(effective.config);
@@ -122,7 +124,7 @@ fn check_and_store(
             .map_err(convert::config_conflict_status)?;
         check_kubernetes_version(
             &ledger.pinned_versions(),
-            ledger.image(),
+            ledger.running_image_versions(),
             &current.bundle.config,
             &effective.config,
             &new.text,
@@ -156,7 +158,7 @@ fn check_and_store(
         .store_config_with_network_trial(new, reachable_peers)
         .map_err(|e| convert::ledger_error_status(&e))?;
     let accepted_ms = ledger
-        .generation_or_newest(generation)
+        .generation_or_newest_if_zero(generation)
         .map_or(0, |e| e.generation.accepted_ms);
     let revert_at = |ms: u64| accepted_ms.saturating_add_unsigned(ms);
     let revert_at_ms = timeout.map_or(0, revert_at);
@@ -283,7 +285,7 @@ pub(super) fn get_redacted_config(
     number: u64,
 ) -> Result<v1::GetConfigResponse, Status> {
     let entry = ledger
-        .generation_or_newest(number)
+        .generation_or_newest_if_zero(number)
         .map_err(|e| convert::ledger_error_status(&e))?;
     Ok(v1::GetConfigResponse {
         generation: entry.generation.number,
@@ -293,12 +295,12 @@ pub(super) fn get_redacted_config(
 
 /// Runs the same live checks before a rollback as before a new config. Returns the peers that must
 /// still respond afterwards.
-pub(super) async fn check_rollback_and_probe_peers(
+pub(super) async fn check_config_rollback_and_probe_peers(
     ledger: &Ledger,
     generation: u64,
     control: &dyn NodeControl,
 ) -> Result<RespondingPeers, Status> {
-    let Ok(old) = ledger.generation_or_newest(generation) else {
+    let Ok(old) = ledger.generation_or_newest_if_zero(generation) else {
         return Ok(RespondingPeers::default());
     };
     let current = ledger.active_config();
@@ -316,20 +318,22 @@ pub(super) fn rollback_config(
     reachable_peers: RespondingPeers,
 ) -> Result<u64, Status> {
     let old = ledger
-        .generation_or_newest(request.generation)
+        .generation_or_newest_if_zero(request.generation)
         .map_err(|e| convert::ledger_error_status(&e))?;
     if let Some(current) = ledger.active_config() {
         check_same_role_and_cluster(&current.bundle, &old.bundle)
             .map_err(convert::config_conflict_status)?;
         check_same_cas(&current.bundle, &old.bundle).map_err(convert::config_conflict_status)?;
-        check_key_changes(&current.bundle, &old.bundle, false)
+        check_encryption_and_signing_keys(&current.bundle, &old.bundle, false)
             .map_err(convert::config_conflict_status)?;
         check_no_etcd_downgrade(&current.bundle, &old.bundle, false)
             .map_err(convert::config_conflict_status)?;
-        document::reject_unsupported_kubernetes(ledger.version_mismatch(&old.bundle.config))?;
+        document::reject_unsupported_kubernetes(
+            ledger.kubernetes_version_mismatch(&old.bundle.config),
+        )?;
         check_kubernetes_version(
             &ledger.pinned_versions(),
-            ledger.image(),
+            ledger.running_image_versions(),
             &current.bundle.config,
             &old.bundle.config,
             old.text.expose(),
@@ -350,7 +354,9 @@ pub(super) fn list_generations(ledger: &Ledger) -> v1::ListGenerationsResponse {
         .into_iter()
         .filter_map(|(generation, state)| {
             // Skip a generation that was pruned after it was listed.
-            let entry = ledger.generation_or_newest(generation.number).ok()?;
+            let entry = ledger
+                .generation_or_newest_if_zero(generation.number)
+                .ok()?;
             let is_current = current == Some(generation.number);
             Some(convert::generation_to_proto(
                 generation,

@@ -17,18 +17,18 @@ use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::mirror::status::MirrorStatus;
-use machine_plan::recovery::RecoveryPreflight;
+use machine_plan::recovery::EtcdRecoveryContext;
 use machine_plan::reset::StorageInventory;
 use machine_plan::snapshot::EncryptedValue;
 use machine_plan::trial::HealthSnapshot;
 use serde_json::Value;
 
-use super::ServiceState;
+use super::SystemdUnitState;
 
 /// Lists and restarts the systemd services that the agent manages.
-pub trait ServiceControl: Send + Sync {
+pub trait SystemdServiceControl: Send + Sync {
     /// Lists the services that the agent manages. No other services can be restarted.
-    fn list_services(&self) -> BoxFuture<'_, anyhow::Result<Vec<ServiceState>>>;
+    fn list_services(&self) -> BoxFuture<'_, anyhow::Result<Vec<SystemdUnitState>>>;
     /// Whether systemd has a unit with this name. Also returns `true` if systemd cannot be queried.
     fn has_unit(&self, name: String) -> BoxFuture<'_, bool>;
     /// Restarts a managed service and waits for the result of the systemd job.
@@ -91,7 +91,7 @@ pub trait EtcdDataControl: Send + Sync {
     /// Streams the named backup like a snapshot. Returns `None` if there is no such backup.
     fn open_backup(&self, name: String) -> BoxFuture<'_, anyhow::Result<Option<SnapshotStream>>>;
     /// Collects the facts that determine whether etcd can be recovered on this machine.
-    fn survey_for_recovery(&self) -> BoxFuture<'_, anyhow::Result<RecoveryPreflight>>;
+    fn survey_for_recovery(&self) -> BoxFuture<'_, anyhow::Result<EtcdRecoveryContext>>;
     /// Lists the encrypted Secrets in the etcd data that an operation has set aside.
     fn set_aside_encrypted_secrets(
         &self,
@@ -159,7 +159,7 @@ pub trait ResetControl: Send + Sync {
 }
 
 /// Reports and repairs the mirror of the system disk.
-pub trait MirrorControl: Send + Sync {
+pub trait DiskMirrorControl: Send + Sync {
     /// Returns the mirror's state, or `None` if the machine has a single system disk.
     fn mirror_status(&self) -> Option<MirrorStatus>;
     /// Requests a rebuild onto the disk with this serial number or WWN, without waiting for it.
@@ -168,7 +168,7 @@ pub trait MirrorControl: Send + Sync {
 
 /// Combines all the traits through which API handlers control the machine.
 pub trait NodeControl:
-    ServiceControl
+    SystemdServiceControl
     + PowerControl
     + EtcdMemberControl
     + EtcdDataControl
@@ -176,12 +176,12 @@ pub trait NodeControl:
     + OsUpgradeControl
     + MinorUpgradePreflight
     + ResetControl
-    + MirrorControl
+    + DiskMirrorControl
 {
 }
 
 impl<
-    T: ServiceControl
+    T: SystemdServiceControl
         + PowerControl
         + EtcdMemberControl
         + EtcdDataControl
@@ -189,7 +189,7 @@ impl<
         + OsUpgradeControl
         + MinorUpgradePreflight
         + ResetControl
-        + MirrorControl,
+        + DiskMirrorControl,
 > NodeControl for T
 {
 }

@@ -1,6 +1,6 @@
 //! Converts errors, stages, conditions and events to their gRPC and protobuf forms.
 
-use machine_config::Problems;
+use machine_config::ConfigValidationErrors;
 use machine_node::conditions::Condition;
 use machine_node::error::format_error_chain;
 use machine_node::ledger::{GenerationMetadata, GenerationState, LedgerError};
@@ -23,7 +23,7 @@ const PROBLEMS_IN_MESSAGE: usize = 3;
 const MAX_MESSAGE_CHARS: usize = 800;
 
 /// Returns the `InvalidArgument` status for an invalid config, with its problems as details.
-pub fn invalid_config_status(problems: &Problems) -> Status {
+pub fn invalid_config_status(problems: &ConfigValidationErrors) -> Status {
     let (mut details, mut size) = (v1::Problems::default(), 0);
     for problem in problems {
         let converted = v1::Problem {

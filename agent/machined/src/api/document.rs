@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use machine_config::ConfigBundle;
-use machine_plan::minor_versions::VersionMismatch;
+use machine_plan::minor_versions::KubernetesVersionMismatch;
 use tonic::Status;
 
 use super::convert;
@@ -68,9 +68,9 @@ pub(super) fn check_config_gives_api_certificate(
 /// Rejects a Kubernetes version that this machine's image cannot run. A staged config is exempt,
 /// because the next boot may use another image.
 pub(super) fn reject_unsupported_kubernetes(
-    mismatch: Option<VersionMismatch>,
+    mismatch: Option<KubernetesVersionMismatch>,
 ) -> Result<(), Status> {
-    mismatch.map_or(Ok(()), |VersionMismatch { reason: why, suggested_version: instead }| {
+    mismatch.map_or(Ok(()), |KubernetesVersionMismatch { reason: why, suggested_version: instead }| {
         let hint =
             format!("specify Kubernetes {instead}, or use --mode staged if the machine will boot another image next");
         Err(convert::config_field_conflict_status("cluster.kubernetesVersion", why, &hint))

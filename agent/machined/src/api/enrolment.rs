@@ -32,10 +32,10 @@ use super::authz::{AuthzLayer, CallerRole};
 use super::limited::MessageSizeLimitRouter;
 use super::peer::Peer;
 use super::tls::{ServerCredentials, ServerTls};
-use super::{ApiError, convert, document, peer_of, run_to_completion, server};
+use super::{ApiServeError, convert, document, peer_of, run_to_completion, server};
 use crate::status::StatusBoard;
 pub use anchor::EnrolmentAuthMethod;
-use attempts::{CodeVerifier, ProofError};
+use attempts::{EnrolmentCodeVerifier, EnrolmentProofError};
 pub use mirror::convert_to_mirror_and_reboot;
 
 const PROVE_METHOD: &str = "/machine.v1.EnrolmentService/Prove";
@@ -47,7 +47,7 @@ const MAX_PROOF_MESSAGE_BYTES: usize = 256;
 
 /// The reason why maintenance mode ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MaintenanceOutcome {
+pub enum MaintenanceModeOutcome {
     /// A config was stored in the ledger, and its sender has received the response.
     Enrolled {
         /// The generation number of the stored config.
@@ -66,7 +66,7 @@ pub async fn serve_enrolment(
     board: Arc<StatusBoard>,
     installer: Option<Arc<Installer>>,
     stop: CancellationToken,
-) -> Result<MaintenanceOutcome, ApiError> {
+) -> Result<MaintenanceModeOutcome, ApiServeError> {
     let done = stop.child_token();
     let (credentials, attempts) = match anchor {
         EnrolmentAuthMethod::Credential(credentials) => (credentials, None),
@@ -74,7 +74,7 @@ pub async fn serve_enrolment(
             let credentials = ServerCredentials::temporary_for_enrolment(SystemTime::now())?;
             (
                 credentials,
-                Some(CodeVerifier::new(show).map_err(ApiError::Code)?),
+                Some(EnrolmentCodeVerifier::new(show).map_err(ApiServeError::Code)?),
             )
         }
     };
@@ -107,8 +107,8 @@ pub async fn serve_enrolment(
     .await?;
     let accepted = *enrolled.lock().await;
     Ok(match accepted {
-        Some(AcceptedConfig::Stored(generation)) => MaintenanceOutcome::Enrolled { generation },
-        Some(AcceptedConfig::AwaitingMirror) | None => MaintenanceOutcome::Stopped,
+        Some(AcceptedConfig::Stored(generation)) => MaintenanceModeOutcome::Enrolled { generation },
+        Some(AcceptedConfig::AwaitingMirror) | None => MaintenanceModeOutcome::Stopped,
     })
 }
 
@@ -168,7 +168,7 @@ fn maintenance_mode_status() -> Status {
 
 #[derive(Clone)]
 struct EnrolmentHandler {
-    attempts: Arc<Option<CodeVerifier>>,
+    attempts: Arc<Option<EnrolmentCodeVerifier>>,
     ledger: Arc<Ledger>,
     audit: AuditLog,
     // Set if the machine runs from an installer image, which cannot store a config.
@@ -211,7 +211,7 @@ impl EnrolmentService for EnrolmentHandler {
             Err(refusal) => {
                 let status = proof_error_status(refusal);
                 // Do not log rate-limited attempts, which would fill the audit log.
-                if !matches!(refusal, ProofError::RateLimited(_)) {
+                if !matches!(refusal, EnrolmentProofError::RateLimited(_)) {
                     self.audit
                         .log_best_effort(AuditRecord::new(&peer, "Prove").with_error(&status))
                         .await;
@@ -278,7 +278,7 @@ impl EnrolmentHandler {
             let (text, bundle) = parse_first_config(request.document).await?;
             if self.installer.is_none() && mirror_setup::needs_conversion(&bundle.config) {
                 let submission = ConfigSubmission::new(text, bundle, peer.audit_name());
-                mirror::check_conversion(&self.ledger, &submission).await?;
+                mirror::check_disks_convertible_to_mirror(&self.ledger, &submission).await?;
             }
             return Ok(v1::EnrolResponse { generation: 0 });
         }
@@ -365,7 +365,7 @@ async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle),
     document::reject_unsupported_kubernetes(
         machine_node::host::image::running_image_versions().and_then(|image| {
             machine_plan::minor_versions::PinnedVersions::default()
-                .version_mismatch(&bundle.config, &image)
+                .kubernetes_version_mismatch(&bundle.config, &image)
         }),
     )?;
     Ok((text, bundle))
@@ -385,12 +385,12 @@ fn with_size_limits(
     }
 }
 
-fn proof_error_status(refusal: ProofError) -> Status {
+fn proof_error_status(refusal: EnrolmentProofError) -> Status {
     let message = refusal.to_string();
     match refusal {
-        ProofError::CodeUsed => Status::failed_precondition(message),
-        ProofError::RateLimited(_) => Status::resource_exhausted(message),
-        ProofError::WrongProof => Status::unauthenticated(message),
+        EnrolmentProofError::CodeUsed => Status::failed_precondition(message),
+        EnrolmentProofError::RateLimited(_) => Status::resource_exhausted(message),
+        EnrolmentProofError::WrongProof => Status::unauthenticated(message),
     }
 }
 

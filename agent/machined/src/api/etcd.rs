@@ -9,7 +9,7 @@ use futures_util::stream::BoxStream;
 use machine_node::etcd::SnapshotStream;
 use machine_node::etcd::backup::folder::BackupMetadata;
 use machine_plan::maintenance_lock;
-use machine_plan::membership::{EtcdMember, MemberId, removal_refusal};
+use machine_plan::membership::{EtcdMember, MemberId, reason_not_to_remove_member};
 use machine_plan::observed::Probe;
 use machined_proto::v1;
 use tonic::Status;
@@ -41,7 +41,7 @@ pub(super) async fn remove_dead_member(
     let id = MemberId(request.id);
     let member = members.iter().find(|member| member.id == id);
     let member = member.ok_or_else(|| Status::not_found(format!("etcd has no member {id}")))?;
-    let refused = match removal_refusal(&members, id) {
+    let refused = match reason_not_to_remove_member(&members, id) {
         None if member.is_responding() && !request.force => Some(format!(
             "etcd member {} is still responding, so it was not removed: shut its machine down first, or use --force",
             member.display_name()
@@ -53,7 +53,11 @@ pub(super) async fn remove_dead_member(
                     "{why}; --force removes the etcd member without checking the maintenance lock"
                 ))
             })?;
-            maintenance_lock::removal_refusal_during_leave(&members, id, maintenance_lock.as_ref())
+            maintenance_lock::reason_not_to_remove_while_another_leaves(
+                &members,
+                id,
+                maintenance_lock.as_ref(),
+            )
         }
         refused => refused,
     };

@@ -51,7 +51,7 @@ pub(crate) struct TestApiServer {
     pub(crate) server_tls: Arc<super::ServerTls>,
     pub(crate) directory: tempfile::TempDir,
     pub(crate) stop: CancellationToken,
-    pub(crate) task: tokio::task::JoinHandle<Result<(), super::ApiError>>,
+    pub(crate) task: tokio::task::JoinHandle<Result<(), super::ApiServeError>>,
 }
 
 pub(crate) async fn start_api() -> TestApiServer {

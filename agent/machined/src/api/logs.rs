@@ -48,7 +48,7 @@ pub(super) fn secret_scrubber(ledger: &Ledger, redact: bool) -> SecretScrubber {
     };
     let entries = generations
         .iter()
-        .filter_map(|(generation, _)| ledger.generation_or_newest(generation.number).ok());
+        .filter_map(|(generation, _)| ledger.generation_or_newest_if_zero(generation.number).ok());
     let entries: Vec<_> = entries.collect();
     SecretScrubber::new(
         entries

@@ -88,7 +88,9 @@ impl MachineService for MachineHandler {
             }
             let record = AuditRecord::new(&peer, "ApplyConfig");
             let generation = |applied: &config::ApplyOutcome| Some(applied.response.generation);
-            let applied = this.audit_result(record, result, generation).await?;
+            let applied = this
+                .write_result_to_audit_log(record, result, generation)
+                .await?;
             Ok(Response::new(applied.response))
         })
         .await
@@ -114,7 +116,9 @@ impl MachineService for MachineHandler {
                 this.parts.wake.wake();
             }
             let record = AuditRecord::new(&peer, "ConfirmConfig");
-            let generation = this.audit_result(record, result, |g| Some(*g)).await?;
+            let generation = this
+                .write_result_to_audit_log(record, result, |g| Some(*g))
+                .await?;
             Ok(Response::new(v1::ConfirmConfigResponse { generation }))
         })
         .await
@@ -149,23 +153,28 @@ impl MachineService for MachineHandler {
         run_to_completion(async move {
             let (ledger, by) = (Arc::clone(&this.parts.ledger), peer.audit_name());
             let control = this.parts.control.as_ref();
-            let result =
-                match config::check_rollback_and_probe_peers(&ledger, request.generation, control)
-                    .await
-                {
-                    Ok(reachable_peers) => {
-                        let roll_back =
-                            move || config::rollback_config(&ledger, &request, by, reachable_peers);
-                        document::run_blocking(roll_back).await?
-                    }
-                    Err(refused) => Err(refused),
-                };
+            let result = match config::check_config_rollback_and_probe_peers(
+                &ledger,
+                request.generation,
+                control,
+            )
+            .await
+            {
+                Ok(reachable_peers) => {
+                    let roll_back =
+                        move || config::rollback_config(&ledger, &request, by, reachable_peers);
+                    document::run_blocking(roll_back).await?
+                }
+                Err(refused) => Err(refused),
+            };
             if let Ok(generation) = &result {
                 this.emit_config_event_and_wake(*generation, &peer.audit_name());
             }
             let record = AuditRecord::new(&peer, "RollbackConfig")
                 .with_object(format!("to generation {}", request.generation));
-            let generation = this.audit_result(record, result, |g| Some(*g)).await?;
+            let generation = this
+                .write_result_to_audit_log(record, result, |g| Some(*g))
+                .await?;
             Ok(Response::new(v1::RollbackConfigResponse { generation }))
         })
         .await
@@ -180,7 +189,9 @@ impl MachineService for MachineHandler {
             let result = this.request_bootstrap(&peer.audit_name()).await;
             let object = result.clone().unwrap_or_else(|_| "bootstrap".to_owned());
             let record = AuditRecord::new(&peer, "Bootstrap").with_object(object);
-            let operation = this.audit_result(record, result, |_| None).await?;
+            let operation = this
+                .write_result_to_audit_log(record, result, |_| None)
+                .await?;
             Ok(Response::new(v1::BootstrapResponse { order: operation }))
         })
         .await
@@ -309,7 +320,9 @@ impl MachineService for MachineHandler {
             etcd::stream_snapshot(&*self.parts.control).await
         };
         let result = requested.await;
-        let stream = self.audit_result(record, result, |_| None).await?;
+        let stream = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         self.stream_failing_on_shutdown(stream)
     }
 
@@ -336,7 +349,9 @@ impl MachineService for MachineHandler {
             "no name"
         });
         let result = etcd::stream_backup(&*self.parts.control, name).await;
-        let stream = self.audit_result(record, result, |_| None).await?;
+        let stream = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         self.stream_failing_on_shutdown(stream)
     }
 
@@ -369,7 +384,9 @@ impl MachineService for MachineHandler {
             etcd::maintenance::defragment(control, request.into_inner()).await
         };
         let result = requested.await;
-        let stream = self.audit_result(record, result, |_| None).await?;
+        let stream = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         self.stream_failing_on_shutdown(stream)
     }
 

@@ -45,7 +45,7 @@ use crate::wake::WakeSignal;
 pub use audit::AuditLog;
 pub use control::NodeControl;
 pub use enrolment::{
-    EnrolmentAuthMethod, MaintenanceOutcome, convert_to_mirror_and_reboot, serve_enrolment,
+    EnrolmentAuthMethod, MaintenanceModeOutcome, convert_to_mirror_and_reboot, serve_enrolment,
     validate_discovered_config,
 };
 use peer::Peer;
@@ -54,7 +54,7 @@ pub use tls::{ServerCredentials, ServerTls, TlsError};
 
 /// An error that prevents the machine API from serving.
 #[derive(Debug, thiserror::Error)]
-pub enum ApiError {
+pub enum ApiServeError {
     /// The server's TLS configuration could not be built.
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -68,7 +68,7 @@ pub enum ApiError {
 
 /// The state of a systemd unit, as the API reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceState {
+pub struct SystemdUnitState {
     /// Full unit name, such as "kubelet.service".
     pub name: String,
     /// systemd's ActiveState.
@@ -109,7 +109,7 @@ pub async fn serve(
     server_tls: Arc<ServerTls>,
     context: ApiContext,
     stop: CancellationToken,
-) -> Result<(), ApiError> {
+) -> Result<(), ApiServeError> {
     let guard = authz::AuthzLayer {
         rule: authz::authorize_method_call,
         audit: context.audit.clone(),
@@ -139,8 +139,8 @@ async fn run_to_completion<T: Send + 'static>(
     })
 }
 
-impl From<ServiceState> for v1::Service {
-    fn from(service: ServiceState) -> Self {
+impl From<SystemdUnitState> for v1::Service {
+    fn from(service: SystemdUnitState) -> Self {
         Self {
             name: service.name,
             active_state: service.active_state,

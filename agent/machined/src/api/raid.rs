@@ -1,6 +1,8 @@
 //! The gRPC handlers that report a mirror's state and request the replacement of a disk.
 
-use machine_plan::mirror::status::{MemberState, MirrorDiskStatus, MirrorStatus, ObservedArray};
+use machine_plan::mirror::status::{
+    MirrorDiskStatus, MirrorStatus, ObservedArray, RaidMemberState,
+};
 use machined_proto::v1;
 use machined_proto::v1::raid_service_server::RaidService;
 use tonic::{Request, Response, Status};
@@ -62,7 +64,7 @@ fn replace(
         )
     })?;
     let disk = status
-        .find_replacement(&request.disk)
+        .validate_replacement_disk(&request.disk)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     if !request.dry_run {
         let requested = context
@@ -78,7 +80,7 @@ fn array_to_proto(array: &ObservedArray) -> v1::RaidArray {
     v1::RaidArray {
         name: array.volume.name().to_owned(),
         state: array.state().as_str().to_owned(),
-        disks_in_sync: u32::try_from(array.count(MemberState::InSync)).unwrap_or(u32::MAX),
+        disks_in_sync: u32::try_from(array.count(RaidMemberState::InSync)).unwrap_or(u32::MAX),
         percent: array.sync_percent.unwrap_or(0),
     }
 }

@@ -156,7 +156,7 @@ impl RolloutService for RolloutApi {
             let gates = match &started {
                 Ok(
                     RolloutStartOutcome::New(rollout) | RolloutStartOutcome::AlreadyOpen(rollout),
-                ) if head.dry_run => context.rollouts.describe_gates(rollout).await,
+                ) if head.dry_run => context.rollouts.describe_wait_for_gates(rollout).await,
                 _ => Vec::new(),
             };
             let answer = |started| v1::StartRolloutResponse {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use machine_config::{ComponentSource, ConfigBundle, MachineConfig};
+use machine_config::{ComponentImageSource, ConfigBundle, MachineConfig};
 use machine_node::kube::tokens::{BootstrapTokenInfo, TokenError};
 use machine_pki::{Secret, inspect_certificate_der, random_bootstrap_token};
 use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken, is_token_id};
@@ -82,7 +82,7 @@ pub(super) async fn create_bootstrap_token(
 /// machined.
 fn foreign_node_warnings(config: &MachineConfig) -> Vec<String> {
     let mut warnings = Vec::new();
-    if *config.control_plane_image_source() == ComponentSource::Embedded {
+    if *config.control_plane_image_source() == ComponentImageSource::Embedded {
         warnings.push(
             "cluster.image is embedded: a node that joins without the machined OS image cannot run kube-proxy, so it cannot reach any Service"
                 .to_owned(),

@@ -27,7 +27,9 @@ fn accept(ledger: &Ledger, pods: u32) -> Arc<ConfigEntry> {
 fn accept_text(ledger: &Ledger, text: String) -> Arc<ConfigEntry> {
     let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
     let number = ledger.store_config(ConfigSubmission::new(text, bundle, "tester".to_owned()));
-    ledger.generation_or_newest(number.unwrap()).unwrap()
+    ledger
+        .generation_or_newest_if_zero(number.unwrap())
+        .unwrap()
 }
 
 /// Returns a machine that was enrolled during the current boot.
@@ -78,7 +80,7 @@ impl CrashingSettingsFallback {
         let plan = ReconcilePlan {
             stages: stages.collect(),
         };
-        let settings = self.observe_settings(entry, loops, now);
+        let settings = self.observe_extra_settings(entry, loops, now);
         let (history, _) = advance_settings_trials(&settings, observed, &plan);
         self.ledger.store_extra_settings_history(&history);
         let observed = ObservedState {
@@ -270,7 +272,7 @@ fn earlier_crashes_do_not_count_against_the_fallback_settings() {
 fn crash_without_extra_settings_causes_no_fallback() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
-    let entry = ledger.generation_or_newest(1).unwrap();
+    let entry = ledger.generation_or_newest_if_zero(1).unwrap();
     let mut fallback = fallback_on_image(&ledger, IMAGE);
     assert!(!crash_causes_fallback(&mut fallback, &entry));
     assert_eq!(fallback.conditions_for_fallbacks(&entry), []);
@@ -322,10 +324,10 @@ fn api_server_settings_are_not_blamed_while_etcd_is_down() {
 }
 
 #[test]
-fn component_restart_resets_the_stability_timer() {
+fn kubelet_restart_resets_the_settings_trial_countdown() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
-    let entry = ledger.generation_or_newest(1).unwrap();
+    let entry = ledger.generation_or_newest_if_zero(1).unwrap();
     let mut fallback = fallback_on_image(&ledger, IMAGE);
     let started = Instant::now();
     for (seconds, restarts, left) in [(0, 0, 180), (100, 0, 80), (110, 1, 180), (200, 1, 90)] {

@@ -81,7 +81,7 @@ async fn attempt(
         && let Some(found) =
             ExistingInstallation::open(&reinstall::find_installed_disks(&disks)?).await?
     {
-        let (history, version) = (found.slot_history().await, image::os_version());
+        let (history, version) = (found.read_recorded_os_versions().await, image::os_version());
         if reinstall::should_reinstall(&found.disk, history, version, settings.downgrade)? {
             installer.reinstall(&found).await?;
             return Ok(NextAction::Stop);

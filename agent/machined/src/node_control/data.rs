@@ -10,7 +10,7 @@ use machine_node::etcd::cluster::EtcdClient;
 use machine_node::etcd::data::EtcdDataDir;
 use machine_node::files;
 use machine_plan::observed::Probe;
-use machine_plan::recovery::RecoveryPreflight;
+use machine_plan::recovery::EtcdRecoveryContext;
 use machine_plan::snapshot::EncryptedValue;
 
 use super::RealNodeControl;
@@ -46,7 +46,7 @@ impl EtcdDataControl for RealNodeControl {
         .boxed()
     }
 
-    fn survey_for_recovery(&self) -> BoxFuture<'_, anyhow::Result<RecoveryPreflight>> {
+    fn survey_for_recovery(&self) -> BoxFuture<'_, anyhow::Result<EtcdRecoveryContext>> {
         self.gather_recovery_preflight().boxed()
     }
 
@@ -56,7 +56,7 @@ impl EtcdDataControl for RealNodeControl {
     ) -> BoxFuture<'_, anyhow::Result<Vec<EncryptedValue>>> {
         async move {
             let read = tokio::task::spawn_blocking(move || {
-                EtcdDataDir::default().sample_set_aside_secrets(&operation_id)
+                EtcdDataDir::default().sample_secrets_from_old_data_dir(&operation_id)
             });
             Ok(read.await??)
         }

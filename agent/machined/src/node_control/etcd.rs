@@ -22,7 +22,7 @@ use machine_plan::maintenance_lock::{
 };
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
-use machine_plan::recovery::RecoveryPreflight;
+use machine_plan::recovery::EtcdRecoveryContext;
 use tokio::time::Instant;
 
 use super::RealNodeControl;
@@ -306,7 +306,7 @@ impl RealNodeControl {
             version: MaintenanceLock::VERSION,
             holder: local_member.map_or("", EtcdMember::display_name).to_owned(),
             member: own,
-            purpose: maintenance_lock::purpose_unless_already_leaving(purpose, own, previous_lock),
+            purpose: maintenance_lock::lock_purpose_to_store(purpose, own, previous_lock),
             boot: machine_node::boot::boot_id(),
             since: requested_ms / 1000,
             order: Some(format!("{}-{requested_ms}", purpose.as_str())),
@@ -328,7 +328,7 @@ impl RealNodeControl {
         }
     }
 
-    pub(super) async fn gather_recovery_preflight(&self) -> anyhow::Result<RecoveryPreflight> {
+    pub(super) async fn gather_recovery_preflight(&self) -> anyhow::Result<EtcdRecoveryContext> {
         let mut addresses = self.known_member_addresses()?;
         addresses.extend(self.other_member_addresses().await?);
         let (_, peer_url) = self.local_member_ip_and_peer_url().context(
@@ -356,13 +356,13 @@ impl RealNodeControl {
         let secrets = entry.bundle.secrets.as_ref();
         let ca = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
         let ca = ca.and_then(|pair| machine_pki::inspect_certificate(&pair.certificate).ok());
-        Ok(RecoveryPreflight {
+        Ok(EtcdRecoveryContext {
             name: config.hostname().to_string(),
             peer_url,
             own_id: membership.map(|membership| membership.id),
             etcd,
             data: files::probe_local_etcd_data(),
-            set_aside: EtcdDataDir::default().set_aside_operation_ids(),
+            set_aside: EtcdDataDir::default().list_operations_that_moved_data_aside(),
             endpoint_responds,
             has_remote_api_servers: !config.role().is_kubernetes_node(),
             bootstrapping: self.ledger.is_bootstrapping(),

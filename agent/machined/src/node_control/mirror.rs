@@ -5,14 +5,14 @@ use machine_node::storage::mirror;
 use machine_plan::mirror::status::MirrorStatus;
 
 use super::RealNodeControl;
-use crate::api::control::MirrorControl;
+use crate::api::control::DiskMirrorControl;
 
-impl MirrorControl for RealNodeControl {
+impl DiskMirrorControl for RealNodeControl {
     fn mirror_status(&self) -> Option<MirrorStatus> {
         mirror::observe_mirror()
     }
 
     fn request_disk_replacement(&self, serial_or_wwn: &str) -> Result<(), NodeError> {
-        mirror::request_replacement(serial_or_wwn)
+        mirror::request_disk_replacement(serial_or_wwn)
     }
 }

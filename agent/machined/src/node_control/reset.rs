@@ -26,7 +26,7 @@ impl ResetControl for RealNodeControl {
                 entry.context("only a control plane machine can delete a Kubernetes Node")?;
             let client =
                 KubeApi::default().client(&machine_node::kube::access::cluster_access(&entry))?;
-            Ok(reset::node::delete_reset_node(&client, &name, &operation_id).await?)
+            Ok(reset::node::delete_node_if_marked_reset(&client, &name, &operation_id).await?)
         }
         .boxed()
     }

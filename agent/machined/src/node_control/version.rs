@@ -26,7 +26,7 @@ const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the unit that writes the received release to the inactive slot, and streams its progress
 /// until it finishes or fails.
-pub fn start_release_write(
+pub fn start_writing_release_to_inactive_slot(
     systemd: Systemd,
 ) -> BoxStream<'static, anyhow::Result<StagingProgress>> {
     release::clear_staging_progress();
@@ -103,6 +103,6 @@ impl OsUpgradeControl for RealNodeControl {
     fn write_release(
         &self,
     ) -> BoxStream<'static, anyhow::Result<machine_node::upgrade::release::StagingProgress>> {
-        start_release_write(self.systemd.clone())
+        start_writing_release_to_inactive_slot(self.systemd.clone())
     }
 }

@@ -19,7 +19,7 @@ const PAUSE_PER_CPU_TIME: u32 = 9;
 
 /// Returns the pause for an unsettled machine after `idle_passes` passes without a change.
 /// `wall_time` and `cpu_time` are those of the last pass.
-pub(super) fn unsettled_pause(
+pub(super) fn pass_interval_while_converging(
     idle_passes: usize,
     wall_time: Duration,
     cpu_time: Duration,
@@ -53,16 +53,16 @@ const KUBE_PROXY_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The pause between passes on a settled machine. Most changes wake the reconciler; this only
 /// limits how long a certificate that is due for renewal, or an unwatched change, goes unnoticed.
-pub(super) const SETTLED_PAUSE: Duration = Duration::from_secs(300);
+pub(super) const CONVERGED_PASS_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Returns the pause after a reconcile pass that found the machine settled.
-pub(super) fn settled_pause(observed: &ObservedState) -> Duration {
+pub(super) fn pass_interval_when_converged(observed: &ObservedState) -> Duration {
     if observed.host.holds_virtual_ip && observed.etcd.members.seen().is_some() {
         return ETCD_LEADER_POLL_INTERVAL;
     }
     match observed.kube.proxy_left {
         KubeProxyRemnants::Runs => KUBE_PROXY_POLL_INTERVAL,
-        KubeProxyRemnants::Nothing | KubeProxyRemnants::Rules => SETTLED_PAUSE,
+        KubeProxyRemnants::Nothing | KubeProxyRemnants::Rules => CONVERGED_PASS_INTERVAL,
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
             applied: Probe::Absent,
         };
         let pause = |members: usize, holds_virtual_ip| {
-            settled_pause(&{
+            pass_interval_when_converged(&{
                 let mut observed = ObservedState::default();
                 observed.host.holds_virtual_ip = holds_virtual_ip;
                 observed.etcd.members = Probe::Seen(vec![member.clone(); members]);
@@ -96,18 +96,21 @@ mod tests {
             [pause(3, true), pause(1, true)],
             [ETCD_LEADER_POLL_INTERVAL; 2]
         );
-        assert_eq!(pause(3, false), SETTLED_PAUSE);
+        assert_eq!(pause(3, false), CONVERGED_PASS_INTERVAL);
         // This machine runs no etcd member.
         let mut without = ObservedState::default();
         without.host.holds_virtual_ip = true;
-        assert_eq!(settled_pause(&without), SETTLED_PAUSE);
+        assert_eq!(
+            pass_interval_when_converged(&without),
+            CONVERGED_PASS_INTERVAL
+        );
     }
 
     #[test]
     fn unsettled_pause_grows_with_pass_count_and_cpu_time_up_to_a_cap() {
         let quick = Duration::from_millis(10);
         let pauses: Vec<_> = (0..60)
-            .map(|looks| unsettled_pause(looks, quick, quick))
+            .map(|looks| pass_interval_while_converging(looks, quick, quick))
             .collect();
         assert!(
             pauses.is_sorted() && pauses[0] < MEDIUM_POLLING.1 && pauses[59] == SLOW_POLL_INTERVAL
@@ -116,12 +119,18 @@ mod tests {
         let patient = &pauses[..FAST_POLLING.0 + MEDIUM_POLLING.0];
         assert!(patient.iter().sum::<Duration>() >= Duration::from_secs(28));
         let slow = Duration::from_millis(300);
-        assert_eq!(unsettled_pause(0, slow, slow), slow * PAUSE_PER_CPU_TIME);
+        assert_eq!(
+            pass_interval_while_converging(0, slow, slow),
+            slow * PAUSE_PER_CPU_TIME
+        );
         // The pass spent most of its time waiting rather than using the CPU.
-        assert_eq!(unsettled_pause(0, slow, quick), slow);
+        assert_eq!(pass_interval_while_converging(0, slow, quick), slow);
         // The pause is capped however slow the pass was, because the awaited change may have
         // happened.
         let minute = Duration::from_secs(60);
-        assert_eq!(unsettled_pause(0, minute, minute), SLOW_POLL_INTERVAL);
+        assert_eq!(
+            pass_interval_while_converging(0, minute, minute),
+            SLOW_POLL_INTERVAL
+        );
     }
 }

@@ -11,8 +11,8 @@ use machine_node::time::now_ms;
 use machine_node::upgrade::rollout::record::{self, RecordError};
 use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
 use machine_plan::rollout::{
-    ClusterListing, MachineProgress, RequestOutcome, Rollout, RolloutEffect, RolloutObservation,
-    RolloutPassPlan, RolloutStep, plan_rollout_pass,
+    MachineAndNodeList, MachineProgress, RequestOutcome, Rollout, RolloutEffect,
+    RolloutObservation, RolloutPassPlan, RolloutStep, plan_rollout_pass,
 };
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -31,7 +31,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 const STAGING_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The state that this control plane keeps while it leads one rollout.
-pub(super) struct LeaderTerm {
+pub(super) struct RolloutLeaderState {
     /// Identifies the rollout by its release digest and start time.
     rollout_id: (String, i64),
     passes: usize,
@@ -43,7 +43,7 @@ pub(super) struct LeaderTerm {
     outcomes: BTreeMap<String, RequestOutcome>,
 }
 
-impl LeaderTerm {
+impl RolloutLeaderState {
     pub fn new(rollout: &Rollout) -> Self {
         Self {
             rollout_id: (rollout.digest.clone(), rollout.ordered_ms),
@@ -141,7 +141,7 @@ impl LeaderTerm {
             next = plan_rollout_pass(before, &observed);
         }
         next.rollout.looked_ms = now_ms();
-        record::seal_and_write_record(client, &next.rollout, Some(revision)).await?;
+        record::sign_and_write_record(client, &next.rollout, Some(revision)).await?;
         (self.last_pass, self.passes) = (Some(now), self.passes + 1);
         self.last_node_list = observed.listing.map(|_| now).or(self.last_node_list);
         self.outcomes.clear();
@@ -207,7 +207,7 @@ impl LeaderTerm {
         client: &KubeClient,
         machines: &RolloutClient,
         before: &Rollout,
-    ) -> Option<ClusterListing> {
+    ) -> Option<MachineAndNodeList> {
         if self
             .last_node_list
             .is_some_and(|listed| listed.elapsed() < NODE_LIST_INTERVAL)

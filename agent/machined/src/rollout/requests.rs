@@ -11,7 +11,7 @@ use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{RolloutClient, cluster};
 use machine_plan::release::ReleaseManifest;
 use machine_plan::rollout::{
-    ClusterListing, EXTENDED_GATES_FEATURE, Rollout, RolloutControlCommand, RolloutRequest,
+    EXTENDED_GATES_FEATURE, MachineAndNodeList, Rollout, RolloutControlCommand, RolloutRequest,
     RolloutSettings,
 };
 use machined_proto::v1::UpgradeWish;
@@ -82,7 +82,7 @@ impl RolloutController {
     }
 
     /// Describes the current state of each of the rollout's `--wait-for` gates.
-    pub async fn describe_gates(&self, rollout: &Rollout) -> Vec<String> {
+    pub async fn describe_wait_for_gates(&self, rollout: &Rollout) -> Vec<String> {
         let Ok((_, client)) = self.control_plane_client() else {
             return Vec::new();
         };
@@ -169,7 +169,7 @@ impl RolloutController {
         })?;
         let (hostname, space_problem) = (
             entry.bundle.config.hostname(),
-            manifest.and_then(|manifest| cache_guard.space_shortage(manifest)),
+            manifest.and_then(|manifest| cache_guard.describe_insufficient_disk_space(manifest)),
         );
         refused.extend(space_problem.map(|why| {
             format!(
@@ -206,7 +206,7 @@ impl RolloutController {
             stored.as_ref().map(|stored| stored.rollout.ordered_ms)
         };
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            match record::seal_and_write_record(
+            match record::sign_and_write_record(
                 client,
                 &rollout,
                 before.as_ref().map(|stored| stored.revision.as_str()),
@@ -225,7 +225,7 @@ impl RolloutController {
                 .map_err(to_status)?;
             if let Some(why) = now
                 .as_ref()
-                .and_then(|now| now.rollout.replacement_blocker())
+                .and_then(|now| now.rollout.reason_new_rollout_is_blocked())
             {
                 return Ok(RolloutStartOutcome::Refused(vec![why]));
             }
@@ -242,7 +242,7 @@ impl RolloutController {
 /// the rollout, and an older agent cannot read a record that contains such a gate.
 async fn extended_gate_problems(
     machines: &RolloutClient,
-    listing: &ClusterListing,
+    listing: &MachineAndNodeList,
     options: &RolloutSettings,
 ) -> Vec<String> {
     let Some(gate) = options
@@ -319,7 +319,7 @@ async fn run_preflight_checks(
     let mut refused = extended_gate_problems(&machines, &listing, &request.options).await;
     for gate in &request.options.gates {
         refused.extend(
-            gate.likely_mistake()
+            gate.describe_always_open_mistake()
                 .map(|why| format!("--wait-for '{gate}': {why}")),
         );
         refused.extend(

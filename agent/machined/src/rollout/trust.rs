@@ -11,7 +11,7 @@ use machine_node::upgrade::rollout::record::StoredRollout;
 use machine_node::upgrade::rollout::{RolloutClient, cluster};
 use machine_node::upgrade::trial;
 use machine_plan::rollout::{
-    RecordTrust, RecordTrustCheck, Rollout, RolloutPhase, SEALED_ROLLOUTS_FEATURE,
+    AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, RecordTrust, RecordTrustCheck, Rollout, RolloutPhase,
 };
 
 /// The control planes are queried at most this often, because listing all nodes is expensive.
@@ -21,23 +21,23 @@ pub(super) const UNTRUSTED_RECORD_MESSAGE: &str = "the rollout record has no val
  with an older agent is restarting, the record was changed outside machinectl. Remove it, and \
  start the rollout again: kubectl -n kube-system delete configmap machined-rollout";
 
-pub(super) struct RecordVerifier {
+pub(super) struct RolloutRecordVerifier {
     check: RecordTrustCheck,
     /// When the control planes were last queried, and whether any of them runs an agent that does
     /// not seal records.
     older_agent: Option<(Instant, bool)>,
 }
 
-impl Default for RecordVerifier {
+impl Default for RolloutRecordVerifier {
     fn default() -> Self {
         Self {
-            check: RecordTrustCheck::new(trial::version_from_older_agent_upgrade()),
+            check: RecordTrustCheck::new(trial::running_version_if_upgraded_by_older_agent()),
             older_agent: None,
         }
     }
 }
 
-impl RecordVerifier {
+impl RolloutRecordVerifier {
     /// Whether this control plane may act on the stored record.
     pub async fn is_trusted(
         &mut self,
@@ -77,7 +77,7 @@ async fn has_older_agent(entry: &Arc<ConfigEntry>, client: &KubeClient) -> anyho
         .map(|machine| {
             machines.supports_feature(
                 (&machine.name, machine.role, machine.address),
-                SEALED_ROLLOUTS_FEATURE,
+                AUTHENTICATED_ROLLOUT_RECORDS_FEATURE,
             )
         });
     Ok(join_all(responses)

@@ -9,7 +9,7 @@ use machine_node::conditions::{Condition, ConditionKind};
 use machine_node::ledger::WriteFailure;
 use machine_plan::desired::ETCD_UNIT;
 use machine_plan::etcd_health::NOSPACE_ALARM;
-use machine_plan::minor_versions::VersionMismatch;
+use machine_plan::minor_versions::KubernetesVersionMismatch;
 use machine_plan::observed::{FileSystemSpace, ObservedState, Probe, SlowWalSyncStats};
 use machine_plan::recovery::format_secret_names;
 use machine_plan::render::find_manifest_config_key;
@@ -49,9 +49,9 @@ pub struct ConditionInputs<'a> {
     /// How long etcd has been unhealthy although it should be running.
     pub etcd_downtime: Option<Duration>,
     /// The facts for deciding whether the system clock is wrong.
-    pub clock: &'a clock::ClockEvidence,
+    pub clock: &'a clock::ClockCheckInputs,
     /// Set if the OS image does not include the Kubernetes version that the config specifies.
-    pub version_mismatch: Option<VersionMismatch>,
+    pub kubernetes_version_mismatch: Option<KubernetesVersionMismatch>,
     /// The machine's active config.
     pub config: &'a MachineConfig,
     /// The cluster's control plane endpoint.
@@ -132,10 +132,10 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
             message,
         ));
     }
-    if let Some(VersionMismatch {
+    if let Some(KubernetesVersionMismatch {
         reason: why,
         suggested_version: suggested,
-    }) = &inputs.version_mismatch
+    }) = &inputs.kubernetes_version_mismatch
     {
         let next = format!("set cluster.kubernetesVersion to {suggested}, and apply the config");
         let condition = Condition::new(ConditionKind::KubernetesVersion, "config", why);

@@ -1,6 +1,6 @@
 //! Selects the log lines that explain why a process exited.
 
-use machine_node::host::journal::truncate_to_line;
+use machine_node::host::journal::to_truncated_single_line;
 
 /// The maximum number of lines in a log excerpt.
 const MAX_EXCERPT_LINES: usize = 5;
@@ -19,7 +19,7 @@ pub fn crash_excerpt(log: &[String]) -> Vec<String> {
     let lines = log[from..].iter().take_while(|line| !stack(line));
     lines
         .take(MAX_EXCERPT_LINES)
-        .map(|line| truncate_to_line(line, MAX_LINE_CHARS))
+        .map(|line| to_truncated_single_line(line, MAX_LINE_CHARS))
         .collect()
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use machine_node::conditions::ConditionKind;
 use machine_plan::desired::ETCD_UNIT;
-use machine_plan::etcd_health::MemberStatus;
+use machine_plan::etcd_health::ReportedEtcdMemberStatus;
 use machine_plan::membership::{EtcdMembershipRecord, MemberId};
 use machine_plan::observed::{
     EndpointOutage, FileSystemSpace, ObservedState, ObservedUnit, Probe, SlowWalSyncStats,
@@ -31,8 +31,8 @@ fn default_inputs(observed: &ObservedState) -> ConditionInputs<'_> {
         unwritable: None,
         crash_loops: &[],
         etcd_downtime: None,
-        clock: Box::leak(Box::<clock::ClockEvidence>::default()),
-        version_mismatch: None,
+        clock: Box::leak(Box::<clock::ClockCheckInputs>::default()),
+        kubernetes_version_mismatch: None,
         config: Box::leak(Box::new(config(""))),
         endpoint: "10.0.0.10:6443",
         rejected_settings: &[],
@@ -171,14 +171,14 @@ fn failed_firewall_stage_gets_its_own_condition() {
 
 #[test]
 fn kubernetes_version_mismatch_suggests_the_version_to_set() {
-    let misfit = machine_plan::minor_versions::VersionMismatch {
+    let misfit = machine_plan::minor_versions::KubernetesVersionMismatch {
         reason:
             "Kubernetes v1.36.8 is not compatible with this OS image, which has Kubernetes v1.37.3"
                 .to_owned(),
         suggested_version: "v1.37.3".to_owned(),
     };
     let found = conditions_for(&ObservedState::default(), |inputs| {
-        inputs.version_mismatch = Some(misfit)
+        inputs.kubernetes_version_mismatch = Some(misfit)
     });
     assert_eq!(kinds(&found), [ConditionKind::KubernetesVersion]);
     assert_eq!(
@@ -355,10 +355,10 @@ fn etcd_full_reports_quota_usage_and_etcd_slow_reports_the_slow_wal_write_count(
         observed.etcd.membership = Probe::Seen(joined.clone());
         observed.etcd.told = BTreeMap::from([(
             id,
-            MemberStatus {
+            ReportedEtcdMemberStatus {
                 db_bytes: 2000 << 20,
                 db_bytes_in_use: used << 20,
-                ..MemberStatus::default()
+                ..ReportedEtcdMemberStatus::default()
             },
         )]);
         observed.etcd.alarms = alarm.iter().map(|word| (id, (*word).to_owned())).collect();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use machine_config::generate::{self, ClusterDescription, NodeDescription};
+use machine_config::generate::{self, ClusterGenerationInput, NodeHostnameAndRole};
 use machine_config::{KubernetesVersion, Role};
 use machine_plan::action::Action;
 use machine_plan::desired::DesiredState;
@@ -101,16 +101,16 @@ pub(super) fn document() -> String {
 pub(super) fn with_virtual_ip() -> String {
     let secrets = generate::generate_secrets_yaml(std::time::SystemTime::now()).unwrap();
     let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         name: "demo".to_owned(),
         endpoint: format!("{VIRTUAL_IP}:6443"),
         virtual_ip: Some(VIRTUAL_IP.to_owned()),
         kubernetes_version: kubernetes_version(),
-        nodes: vec![NodeDescription {
+        nodes: vec![NodeHostnameAndRole {
             hostname: "cp1".to_owned(),
             role: Role::ControlPlane,
         }],
-        ..ClusterDescription::default()
+        ..ClusterGenerationInput::default()
     };
     let documents =
         generate::generate_node_documents(&description, &secrets, std::time::SystemTime::now());
@@ -239,7 +239,7 @@ impl Agent {
             .config
             .virtual_ip()
             .is_none();
-        let ledger = Arc::new(ledger.with_image(is_alone.then(|| version.into())));
+        let ledger = Arc::new(ledger.with_running_image_versions(is_alone.then(|| version.into())));
         Self {
             node: Node::new(
                 bench.systemd.clone(),

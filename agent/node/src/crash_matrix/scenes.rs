@@ -7,11 +7,11 @@ use std::time::Duration;
 use machine_config::ComponentKind;
 use machine_plan::desired::{DesiredState, objects_digest};
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
-use machine_plan::extra_settings::WorkingExtraSettings;
+use machine_plan::extra_settings::LastGoodExtraSettings;
 use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 use machine_plan::observed::{
-    ComponentCrashLoop, ObservedExtraSettings, ObservedPeerNode, ObservedState, Probe,
-    SettingsTrials,
+    ComponentCrashLoop, ExtraSettingsTrialProgress, ObservedExtraSettings, ObservedPeerNode,
+    ObservedState, Probe,
 };
 use machine_plan::stages::Stage;
 
@@ -79,7 +79,7 @@ pub(super) const fn remove_file() -> Scenario {
         prepare: |_| {
             put(
                 "/etc/containerd/certs.d/old.example/hosts.toml",
-                machine_plan::render::HOSTS_MARKER,
+                machine_plan::render::MANAGED_HOSTS_TOML_HEADER,
             )
         },
         ..scenario("RemoveFile", Stage::Runtime)
@@ -235,9 +235,9 @@ pub(super) const fn record_settings() -> Scenario {
             };
             observed.extra_settings = Some(ObservedExtraSettings {
                 history: stored.unwrap_or_default(),
-                active: WorkingExtraSettings::new(1, None),
+                active: LastGoodExtraSettings::new(1, None),
                 crash_loops: [(ComponentKind::Containerd, crash_loop)].into(),
-                trials: SettingsTrials::default(),
+                trials: ExtraSettingsTrialProgress::default(),
                 now: Duration::ZERO,
             });
         },

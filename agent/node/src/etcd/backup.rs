@@ -115,7 +115,7 @@ impl BackupJobExecutor {
         if let Some(expected_revision) = job.over {
             match self
                 .etcd
-                .claim_backup(&addresses, in_progress, expected_revision)
+                .try_acquire_backup_claim(&addresses, in_progress, expected_revision)
                 .await
             {
                 Ok(Some(last)) => is_first_backup = last.is_none(),
@@ -137,7 +137,10 @@ impl BackupJobExecutor {
             taken,
         });
         if job.over.is_some()
-            && let Err(why) = self.etcd.finish_backup(&addresses, job.member, last).await
+            && let Err(why) = self
+                .etcd
+                .release_backup_claim(&addresses, job.member, last)
+                .await
         {
             tracing::warn!("cannot record the result of this backup in etcd: {why}");
         }

@@ -147,14 +147,14 @@ impl EtcdClient {
                 } else {
                     Vec::new()
                 };
-                let (alarms, alarms_left) =
+                let (alarms, stale_alarms) =
                     maintenance::split_current_and_stale_alarms(&observed, alarms);
                 let reported = |observed: &ObservedMember| {
                     Some((observed.member.id, observed.told.seen()?.clone()))
                 };
                 MembersReport {
                     alarms,
-                    stale_alarms: alarms_left,
+                    stale_alarms,
                     statuses: observed.iter().filter_map(reported).collect(),
                     members: Probe::Seen(
                         observed
@@ -234,7 +234,7 @@ impl EtcdClient {
             .ok_or_else(|| fail("the new member is missing from etcd's member list".to_owned()))?;
         let boot = crate::boot::boot_id();
         let membership = EtcdMembershipRecord::from_member_list(&members, own.id, name, false)
-            .with_added_in_boot(&boot);
+            .with_boot_id_when_added(&boot);
         Ok(ledger.store_etcd_membership(&membership)?)
     }
 

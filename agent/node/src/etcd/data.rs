@@ -49,7 +49,7 @@ impl EtcdDataDir {
 
     /// Checks whether an etcd process has the database open. etcd holds a file lock on it until it
     /// has completely shut down.
-    pub fn probe_in_use(&self) -> Probe<()> {
+    pub fn probe_database_file_lock(&self) -> Probe<()> {
         let file = match std::fs::File::open(self.current_database()) {
             Ok(file) => file,
             Err(e) if e.kind() == ErrorKind::NotFound => return Probe::Absent,
@@ -75,7 +75,7 @@ impl EtcdDataDir {
     }
 
     /// Returns the IDs of the operations that have set data aside, oldest first.
-    pub fn set_aside_operation_ids(&self) -> Vec<String> {
+    pub fn list_operations_that_moved_data_aside(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let operation_ids =
@@ -91,7 +91,7 @@ impl EtcdDataDir {
     }
 
     /// Reads the encrypted Secrets from the data that the given operation set aside.
-    pub fn sample_set_aside_secrets(
+    pub fn sample_secrets_from_old_data_dir(
         &self,
         operation_id: &str,
     ) -> Result<Vec<EncryptedValue>, SnapshotError> {
@@ -99,9 +99,9 @@ impl EtcdDataDir {
     }
 
     /// Returns when the database was last written, or `None` if there is none or etcd is using it.
-    pub fn idle_since(&self) -> Option<SystemTime> {
+    pub fn last_write_time_if_unused(&self) -> Option<SystemTime> {
         let modified = self.current_database().metadata().ok()?.modified().ok()?;
-        (self.probe_in_use() == Probe::Absent).then_some(modified)
+        (self.probe_database_file_lock() == Probe::Absent).then_some(modified)
     }
 
     /// Reads which versions wrote the database. This blocks while it scans the whole file.
@@ -163,14 +163,18 @@ impl EtcdDataDir {
         if self.restore_progress(operation_id) != EtcdRestoreProgress::Whole {
             return Ok(());
         }
-        self.set_aside(operation_id, ledger)?;
+        self.move_current_data_aside(operation_id, ledger)?;
         self.rename(&complete.join(MEMBER_DIR), &self.0.join(MEMBER_DIR))?;
         durable::sync(&complete).map_err(|e| file_error("sync", &complete, e))
     }
 
     /// Sets the current data aside. The stored membership is removed first: it can be rediscovered
     /// while the data exists, but must never be used without the data.
-    pub fn set_aside(&self, operation_id: &str, ledger: &Ledger) -> Result<(), NodeError> {
+    pub fn move_current_data_aside(
+        &self,
+        operation_id: &str,
+        ledger: &Ledger,
+    ) -> Result<(), NodeError> {
         ledger.remove_etcd_membership()?;
         let member = self.0.join(MEMBER_DIR);
         if member.exists() {
@@ -273,10 +277,10 @@ mod tests {
         let order = "recover-7";
         let database = data.current_database();
         put(&database, "old");
-        assert_eq!(data.probe_in_use(), Probe::Absent);
+        assert_eq!(data.probe_database_file_lock(), Probe::Absent);
         let held = std::fs::File::open(&database).unwrap();
         flock(&held, FlockOperation::LockExclusive).unwrap();
-        assert_eq!(data.probe_in_use(), Probe::Seen(()));
+        assert_eq!(data.probe_database_file_lock(), Probe::Seen(()));
         drop(held);
 
         // An interrupted restore starts over.
@@ -303,7 +307,7 @@ mod tests {
         );
         data.sync_and_mark_restore_complete(order).unwrap();
         // Simulates a crash between the two renames.
-        data.set_aside(order, &ledger).unwrap();
+        data.move_current_data_aside(order, &ledger).unwrap();
         for expected in [
             EtcdRestoreProgress::Whole,
             EtcdRestoreProgress::InPlace,
@@ -327,10 +331,13 @@ mod tests {
         data.remove_stale_restores(None);
         assert!(!data.partial_restore_dir("recover-9").exists());
         data.finish_operation_and_clean_up(order, &ledger).unwrap();
-        data.set_aside("leave-8", &ledger).unwrap();
-        data.set_aside("leave-8", &ledger).unwrap();
+        data.move_current_data_aside("leave-8", &ledger).unwrap();
+        data.move_current_data_aside("leave-8", &ledger).unwrap();
         assert!(!database.exists());
-        assert_eq!(data.set_aside_operation_ids(), ["recover-7", "leave-8"]);
+        assert_eq!(
+            data.list_operations_that_moved_data_aside(),
+            ["recover-7", "leave-8"]
+        );
         ledger
             .request_etcd_operation((EtcdOperationKind::Leave, false), "test")
             .unwrap();

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use crate::error::format_error_chain;
-use crate::host::journal::truncate_to_line;
+use crate::host::journal::to_truncated_single_line;
 use crate::kube::TlsConfigError;
 
 /// Part of etcd's error when its database has reached its quota.
@@ -31,7 +31,7 @@ pub enum EtcdError {
     AllMembersFailed(Vec<EtcdError>),
     #[error("no response within {seconds} s")]
     Timeout { seconds: u64 },
-    #[error("{}", truncate_to_line(.response, 300))]
+    #[error("{}", to_truncated_single_line(.response, 300))]
     MetricsRefused { response: String },
     #[error("cannot read {}: {error}", .path.display())]
     ReadCredentials { path: PathBuf, error: io::Error },
@@ -93,5 +93,5 @@ fn describe_client_error(error: &etcd_client::Error) -> String {
 
 fn summarize(errors: &[EtcdError]) -> String {
     let messages: Vec<_> = errors.iter().map(ToString::to_string).collect();
-    truncate_to_line(&messages.join("; "), 300)
+    to_truncated_single_line(&messages.join("; "), 300)
 }

@@ -25,9 +25,9 @@ struct BackoffState {
 /// Tracks when etcd leadership was last transferred and how long the trigger for a transfer has
 /// persisted. It is kept in memory only.
 #[derive(Debug, Default)]
-pub struct LeadershipBackoff(Mutex<BackoffState>);
+pub struct LeaderTransferBackoff(Mutex<BackoffState>);
 
-impl LeadershipBackoff {
+impl LeaderTransferBackoff {
     /// Records an attempt to transfer leadership, whether or not it succeeds.
     pub fn record_attempt(&self) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -40,7 +40,7 @@ impl LeadershipBackoff {
 
     /// Whether a transfer must wait, because the last one was too recent or the trigger has not
     /// persisted long enough.
-    pub fn should_wait(&self, triggered: bool) -> bool {
+    pub fn should_delay_transfer(&self, triggered: bool) -> bool {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.triggered_since =
             triggered.then(|| state.triggered_since.unwrap_or_else(Instant::now));
@@ -62,30 +62,33 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn leadership_transfer_waits_until_the_virtual_ip_has_been_held_continuously() {
-        let leadership_backoff = LeadershipBackoff::default();
-        assert!(leadership_backoff.should_wait(true));
-        advance(TRIGGER_STABLE_FOR / 2).await;
-        assert!(leadership_backoff.should_wait(false) && leadership_backoff.should_wait(true));
+        let leadership_backoff = LeaderTransferBackoff::default();
+        assert!(leadership_backoff.should_delay_transfer(true));
         advance(TRIGGER_STABLE_FOR / 2).await;
         assert!(
-            leadership_backoff.should_wait(true),
+            leadership_backoff.should_delay_transfer(false)
+                && leadership_backoff.should_delay_transfer(true)
+        );
+        advance(TRIGGER_STABLE_FOR / 2).await;
+        assert!(
+            leadership_backoff.should_delay_transfer(true),
             "the virtual IP was not held continuously"
         );
         advance(TRIGGER_STABLE_FOR / 2).await;
-        assert!(!leadership_backoff.should_wait(true));
+        assert!(!leadership_backoff.should_delay_transfer(true));
     }
 
     #[tokio::test(start_paused = true)]
     async fn repeated_leadership_transfers_back_off_exponentially_to_one_hour() {
-        let leadership_backoff = LeadershipBackoff::default();
-        leadership_backoff.should_wait(true);
+        let leadership_backoff = LeaderTransferBackoff::default();
+        leadership_backoff.should_delay_transfer(true);
         advance(TRIGGER_STABLE_FOR).await;
         let mut pauses = Vec::new();
         for _ in 0..8 {
-            assert!(!leadership_backoff.should_wait(true));
+            assert!(!leadership_backoff.should_delay_transfer(true));
             leadership_backoff.record_attempt();
             let begun = Instant::now();
-            while leadership_backoff.should_wait(true) {
+            while leadership_backoff.should_delay_transfer(true) {
                 advance(INITIAL_BACKOFF).await;
             }
             pauses.push(begun.elapsed());
@@ -96,10 +99,10 @@ mod tests {
         // reset it.
         advance(2 * MAX_BACKOFF).await;
         leadership_backoff.record_attempt();
-        assert!(leadership_backoff.should_wait(false));
+        assert!(leadership_backoff.should_delay_transfer(false));
         advance(INITIAL_BACKOFF / 2).await;
-        assert!(leadership_backoff.should_wait(true));
+        assert!(leadership_backoff.should_delay_transfer(true));
         advance(INITIAL_BACKOFF / 2).await;
-        assert!(!leadership_backoff.should_wait(true));
+        assert!(!leadership_backoff.should_delay_transfer(true));
     }
 }

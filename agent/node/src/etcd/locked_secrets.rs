@@ -22,7 +22,7 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(300);
 /// Scans etcd in the background for Secrets that the config's keys cannot decrypt, and caches their
 /// names.
 #[derive(Debug, Clone, Default)]
-pub struct LockedSecretsScanner(Arc<Mutex<ScanState>>);
+pub struct UndecryptableSecretsScanner(Arc<Mutex<ScanState>>);
 
 #[derive(Debug, Default)]
 struct ScanState {
@@ -32,7 +32,7 @@ struct ScanState {
     names: Vec<String>,
 }
 
-impl LockedSecretsScanner {
+impl UndecryptableSecretsScanner {
     fn state(&self) -> MutexGuard<'_, ScanState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

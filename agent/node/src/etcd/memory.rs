@@ -7,7 +7,7 @@ use std::time::Duration;
 use machine_plan::membership::MemberId;
 use tokio::time::Instant;
 
-use super::leadership_backoff::LeadershipBackoff;
+use super::leadership_backoff::LeaderTransferBackoff;
 use super::quorum_history::QuorumHistory;
 use super::writes::WriteLatencyMonitor;
 
@@ -17,13 +17,13 @@ const DEFRAG_COOLDOWN: Duration = Duration::from_secs(600);
 
 /// The state about etcd that is kept between reconcile passes and lost when the agent restarts.
 #[derive(Debug, Default)]
-pub struct InMemoryEtcdHistory {
+pub struct EtcdReconcilerState {
     /// Tracks how long no voter has responded.
     pub quorum: QuorumHistory,
     /// The backoff for leadership transfers that are triggered by holding the virtual IP.
-    pub virtual_ip: LeadershipBackoff,
+    pub virtual_ip: LeaderTransferBackoff,
     /// The backoff for leadership transfers that are triggered by a slow disk.
-    pub slow_disk: LeadershipBackoff,
+    pub slow_disk: LeaderTransferBackoff,
     /// The members that were recently defragmented.
     pub defragmented: DefragHistory,
     /// Tracks the fsync latency of etcd's write-ahead log.

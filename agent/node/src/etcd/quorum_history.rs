@@ -27,7 +27,7 @@ impl QuorumHistory {
     /// Whether etcd responded earlier and stopped only recently. The time counts from the first
     /// failed query and not the last successful one, because a settled machine queries only every
     /// few minutes.
-    pub fn recently_lost(&self, members: &Probe<Vec<EtcdMember>>) -> bool {
+    pub fn was_quorum_recently_lost(&self, members: &Probe<Vec<EtcdMember>>) -> bool {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match (members, &*state) {
             (Probe::Seen(_), _) => *state = QuorumState::Responding,
@@ -57,20 +57,21 @@ mod tests {
             Probe::Unreadable("silent".to_owned()),
         );
         assert!(
-            !quorum_history.recently_lost(&silent),
+            !quorum_history.was_quorum_recently_lost(&silent),
             "etcd has not responded since the agent started"
         );
-        assert!(!quorum_history.recently_lost(&Probe::Seen(Vec::new())));
+        assert!(!quorum_history.was_quorum_recently_lost(&Probe::Seen(Vec::new())));
         // A settled machine waits this long between reconcile passes.
         tokio::time::advance(5 * QUORUM_GRACE_PERIOD).await;
-        assert!(quorum_history.recently_lost(&silent));
+        assert!(quorum_history.was_quorum_recently_lost(&silent));
         tokio::time::advance(QUORUM_GRACE_PERIOD / 2).await;
-        assert!(quorum_history.recently_lost(&silent));
+        assert!(quorum_history.was_quorum_recently_lost(&silent));
         tokio::time::advance(QUORUM_GRACE_PERIOD / 2).await;
-        assert!(!quorum_history.recently_lost(&silent), "gone");
-        assert!(!quorum_history.recently_lost(&Probe::Seen(Vec::new())));
+        assert!(!quorum_history.was_quorum_recently_lost(&silent), "gone");
+        assert!(!quorum_history.was_quorum_recently_lost(&Probe::Seen(Vec::new())));
         assert!(
-            !quorum_history.recently_lost(&Probe::Absent) && !quorum_history.recently_lost(&silent)
+            !quorum_history.was_quorum_recently_lost(&Probe::Absent)
+                && !quorum_history.was_quorum_recently_lost(&silent)
         );
     }
 }

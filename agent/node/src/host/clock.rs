@@ -15,7 +15,7 @@ const SYNCHRONIZED_MARKER: &str = "/run/systemd/timesync/synchronized";
 
 /// Returns the last time that timesyncd saved, in Unix milliseconds, or `None` if it never saved
 /// one.
-pub fn last_saved_time_ms() -> Option<i64> {
+pub fn timesyncd_saved_time_ms() -> Option<i64> {
     let modified = std::fs::metadata(SAVED_CLOCK_FILE).and_then(|metadata| metadata.modified());
     let since = modified.ok()?.duration_since(UNIX_EPOCH).ok()?;
     i64::try_from(since.as_millis()).ok()

@@ -1,12 +1,12 @@
 //! Reads the command line of the running kernel.
 
-use machine_plan::boot_entries::CONFIG_ARGS_MARKER;
+use machine_plan::boot_entries::CONFIG_KERNEL_ARGS_SEPARATOR;
 
 /// Whether the kernel was started with arguments from the config.
-pub fn has_config_arguments() -> bool {
+pub fn has_arguments_from_machine_config() -> bool {
     read()
         .split_whitespace()
-        .any(|word| word == CONFIG_ARGS_MARKER)
+        .any(|word| word == CONFIG_KERNEL_ARGS_SEPARATOR)
 }
 
 /// Returns the running kernel's arguments that came from the config. They are at the end of the
@@ -15,7 +15,7 @@ pub fn config_arguments() -> Vec<String> {
     let running = read();
     let words = running
         .split_whitespace()
-        .skip_while(|word| *word != CONFIG_ARGS_MARKER);
+        .skip_while(|word| *word != CONFIG_KERNEL_ARGS_SEPARATOR);
     words.skip(1).map(str::to_owned).collect()
 }
 

@@ -156,7 +156,7 @@ impl JournalReader {
 
 /// Converts text to a single line of at most `max_chars` characters, and appends an ellipsis if it
 /// was cut.
-pub fn truncate_to_line(text: &str, max_chars: usize) -> String {
+pub fn to_truncated_single_line(text: &str, max_chars: usize) -> String {
     let one_line = text.trim().replace(|c: char| c.is_control(), " ");
     match one_line.char_indices().nth(max_chars) {
         Some((at, _)) => format!("{}…", &one_line[..at]),

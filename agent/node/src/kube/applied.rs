@@ -12,7 +12,7 @@ use machine_plan::render::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::applied_record::{self, AppliedRecord};
+use super::applied_record::{self, AppliedObjectsRecord};
 use super::desired::ObjectApplier;
 use super::objects::ObjectMeta;
 use super::resource::DiscoveryCache;
@@ -111,11 +111,11 @@ impl KubeApi {
         cluster_owned: &BTreeMap<String, UserEditableObject>,
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
-        let fail = kube_error("read", &applied_record::secret_reference());
+        let fail = kube_error("read", &applied_record::record_secret_reference());
         let client = self.client(access).map_err(|e| fail(e.to_string()))?;
-        let record = AppliedRecord::read(&client).await;
+        let record = AppliedObjectsRecord::read(&client).await;
         let record = record.map_err(|e| fail(e.to_string()))?;
-        let newer = record.is_newer_than(release);
+        let newer = record.was_applied_by_newer_release(release);
         let applier = ObjectApplier::new(client, objects, cluster_owned, record, newer).await;
         let mut applier = applier.map_err(|e| fail(e.to_string()))?;
         let (mut applied, mut first_error) = (Vec::new(), Ok(()));
@@ -152,7 +152,7 @@ impl KubeApi {
         changes: &[(String, Option<AppliedDigests>)],
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
-        let fail = kube_error("change", &applied_record::secret_reference());
+        let fail = kube_error("change", &applied_record::record_secret_reference());
         let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let done = applied_record::update_record(&client, changes, release).await;
         done.map_err(|e| fail(e.to_string()))

@@ -32,19 +32,19 @@ struct RecordSecret {
 }
 
 /// Returns the kind and name of the record's Secret, for use in error messages.
-pub fn secret_reference() -> Value {
+pub fn record_secret_reference() -> Value {
     json!({ "kind": "Secret", "metadata": { "name": SECRET_NAME, "namespace": "kube-system" } })
 }
 
 /// The objects that machines have applied to the cluster, and the newest release that applied them.
 #[derive(Default)]
-pub struct AppliedRecord {
+pub struct AppliedObjectsRecord {
     /// The applied objects, indexed by object key.
     objects: BTreeMap<String, AppliedDigests>,
     release: Option<OsVersion>,
 }
 
-impl AppliedRecord {
+impl AppliedObjectsRecord {
     pub async fn read(client: &KubeClient) -> Result<Self, KubeError> {
         match client
             .get::<RecordSecret>(&format!("{SECRETS_PATH}/{SECRET_NAME}"))
@@ -74,7 +74,7 @@ impl AppliedRecord {
     /// Whether the recorded objects come from a release newer than `release`. `None` stands for a
     /// release that has not passed its health checks and may be rolled back; any existing record
     /// counts as newer then.
-    pub fn is_newer_than(&self, release: Option<OsVersion>) -> bool {
+    pub fn was_applied_by_newer_release(&self, release: Option<OsVersion>) -> bool {
         match release {
             Some(release) => self.release.is_some_and(|newest| newest > release),
             None => !self.objects.is_empty(),

@@ -10,7 +10,7 @@ use machine_plan::render::{
 use serde_json::Value;
 
 use super::applied::{FIELD_MANAGER, ObjectOwnership};
-use super::applied_record::AppliedRecord;
+use super::applied_record::AppliedObjectsRecord;
 use super::resource::DiscoveryCache;
 use super::{KubeClient, KubeError, PatchType};
 
@@ -21,7 +21,7 @@ pub struct ObjectApplier<'a> {
     resources: DiscoveryCache,
     objects: &'a [Value],
     cluster_owned: &'a BTreeMap<String, UserEditableObject>,
-    record: AppliedRecord,
+    record: AppliedObjectsRecord,
     /// Whether the objects in the cluster come from a newer release than this machine's.
     cluster_is_newer: bool,
     /// The keys of add-on workloads that users deleted before the first `machined` node joined the
@@ -34,7 +34,7 @@ impl<'a> ObjectApplier<'a> {
         client: KubeClient,
         objects: &'a [Value],
         cluster_owned: &'a BTreeMap<String, UserEditableObject>,
-        record: AppliedRecord,
+        record: AppliedObjectsRecord,
         cluster_is_newer: bool,
     ) -> Result<Self, KubeError> {
         let mut applier = Self {

@@ -62,7 +62,7 @@ pub async fn drain(
     let mut drain = DrainSession::new(limits);
     loop {
         drain.run_pass(&client, name, report).await;
-        if drain.status.is_over() {
+        if drain.status.is_finished_or_timed_out() {
             return;
         }
         tokio::time::sleep(EVICTION_RETRY).await;
@@ -83,7 +83,10 @@ pub async fn preview(
         });
     }
     let pods = pods::list_on_node(client, name).await?;
-    let pods: Vec<_> = pods.iter().map(pods::DrainPod::to_planner_pod).collect();
+    let pods: Vec<_> = pods
+        .iter()
+        .map(pods::PodDrainFields::to_planner_pod)
+        .collect();
     let evicted = pods.iter().filter(|pod| pod.should_evict());
     Ok(DrainPreview {
         pods: evicted.map(|pod| pod.id.to_string()).collect(),
@@ -174,7 +177,10 @@ impl DrainSession {
             }
         };
         let on_node = pods::list_on_node(client, name).await?;
-        let facts: Vec<_> = on_node.iter().map(pods::DrainPod::to_planner_pod).collect();
+        let facts: Vec<_> = on_node
+            .iter()
+            .map(pods::PodDrainFields::to_planner_pod)
+            .collect();
         for pod in self
             .drainer
             .track_and_select_pods_to_evict(&facts, self.started_at.elapsed())
@@ -184,8 +190,11 @@ impl DrainSession {
             self.drainer
                 .record_eviction(&pod, result, self.started_at.elapsed());
         }
-        if self.drainer.pods_are_done(self.started_at.elapsed()) {
-            let volumes = volumes::list_awaiting_detach(client, name, &on_node).await?;
+        if self
+            .drainer
+            .all_pods_gone_or_timed_out(self.started_at.elapsed())
+        {
+            let volumes = volumes::list_volumes_awaiting_detach(client, name, &on_node).await?;
             self.drainer
                 .record_attached_volumes(volumes, self.started_at.elapsed());
         }

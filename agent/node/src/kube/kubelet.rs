@@ -142,7 +142,7 @@ pub fn remove_unusable_certificates(
 pub fn schedule_restart() -> Result<(), NodeError> {
     let note = unit_note_path(KUBELET_UNIT);
     match files::read_per_boot_note(&note) {
-        Some(_) => files::blank_per_boot_note(&note),
+        Some(_) => files::truncate_per_boot_note(&note),
         None => Ok(()),
     }
 }

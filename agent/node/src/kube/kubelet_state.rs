@@ -46,7 +46,7 @@ pub fn reset_stale_cpu_and_memory_state() -> anyhow::Result<()> {
 
 /// Whether starting kubelet with the desired config resets exclusive CPU or memory assignments.
 /// That requires a manager policy other than `none`, before or after the change.
-pub fn will_reset_assignments(desired: &DesiredUnit) -> bool {
+pub fn will_reset_cpu_or_memory_assignments(desired: &DesiredUnit) -> bool {
     let config = desired
         .files
         .iter()

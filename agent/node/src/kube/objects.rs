@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use machine_config::{WORKER_ROLE_LABEL, is_label_value};
 use machine_plan::observed::{NodeAddresses, ObservedNode, ObservedPeerNode, Probe};
-use machine_plan::render::{REMOVE_WORKER_ROLE, WORKER_ROLE_ANNOTATION};
+use machine_plan::render::{REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
 
 /// A Kubernetes list response, such as a `NodeList`.
@@ -184,7 +184,7 @@ impl NodeObject {
                 .any(|label| labels.contains_key(*label)),
             asks_role: requested_role
                 .filter(|value| match value.as_str() {
-                    REMOVE_WORKER_ROLE => labels.contains_key(WORKER_ROLE_LABEL),
+                    REMOVE_WORKER_ROLE_SENTINEL => labels.contains_key(WORKER_ROLE_LABEL),
                     _ => is_label_value(value) && labels.get(WORKER_ROLE_LABEL) != Some(value),
                 })
                 .cloned(),

@@ -38,7 +38,7 @@ pub fn last_log_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
 
 /// Whether the manifest on disk matches `desired`, apart from its UID, and kubelet has started a
 /// container for that manifest.
-pub(crate) fn has_started_from_manifest(
+pub(crate) fn has_static_pod_started_from_manifest(
     logs: &str,
     name: &str,
     hostname: &str,

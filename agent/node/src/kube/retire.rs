@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn wait_for_controllers_exit() -> Result<(), NodeError> {
     for (name, port) in LEADER_ELECTED_COMPONENTS {
         let ended = async {
-            while is_localhost_port_open(port).await {
+            while may_be_listening_on_localhost(port).await {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -65,7 +65,7 @@ pub async fn wait_for_api_server_exit(
 /// # Errors
 ///
 /// Returns the error of `ended`, or an error that kubelet is not running.
-pub async fn wait_while_kubelet_runs(
+pub async fn wait_unless_kubelet_stops(
     ended: impl Future<Output = Result<(), NodeError>>,
     kubelet_stopped: impl Future<Output = ()>,
 ) -> Result<(), NodeError> {
@@ -114,7 +114,7 @@ fn is_holder_on_host(holder: &str, hostname: &str) -> bool {
     rest.is_some_and(|rest| rest.starts_with('_'))
 }
 
-pub(crate) async fn is_localhost_port_open(port: u16) -> bool {
+pub(crate) async fn may_be_listening_on_localhost(port: u16) -> bool {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let refused = |tried: std::io::Result<TcpStream>| {
         tried.is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine_plan::trial_rules::{TrialEvidence, TrialTimeouts};
+use machine_plan::trial_rules::{TrialCheckResult, TrialTimeouts};
 
 use super::RespondingPeers;
 use super::entry::{ActivationMode, ConfigEntry, GenerationState};
@@ -31,7 +31,7 @@ pub(super) fn generation_state(entry: &ConfigEntry, now: &ClockReading) -> Gener
     }
 }
 
-const UNCONFIRMED: TrialEvidence = TrialEvidence::NoResponse(String::new());
+const UNCONFIRMED: TrialCheckResult = TrialCheckResult::NoResponse(String::new());
 
 /// Returns the time limits and the elapsed time of a `try` that was accepted in this boot.
 fn try_timing(entry: &ConfigEntry, now: &ClockReading) -> Option<(TrialTimeouts, Duration)> {
@@ -55,7 +55,7 @@ pub(super) fn try_mode_remaining_ms(entry: &ConfigEntry, now: &ClockReading) -> 
 }
 
 /// Returns the newest generation that is neither reverted nor waiting for the next boot.
-pub(super) fn current<'a>(
+pub(super) fn active_config_entry<'a>(
     entries: &'a [Arc<ConfigEntry>],
     now: &ClockReading,
 ) -> Option<&'a Arc<ConfigEntry>> {
@@ -121,8 +121,8 @@ pub(super) fn previous_generations(
     all
 }
 
-pub(super) fn pending_try(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Option<u64> {
-    let entry = current(entries, now)?;
+pub(super) fn try_mode_generation(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Option<u64> {
+    let entry = active_config_entry(entries, now)?;
     (generation_state(entry, now) == GenerationState::Trying).then_some(entry.generation.number)
 }
 
@@ -132,7 +132,7 @@ pub(super) fn pending_network_trial(
     entries: &[Arc<ConfigEntry>],
     now: &ClockReading,
 ) -> Option<(u64, RespondingPeers)> {
-    let entry = current(entries, now)?;
+    let entry = active_config_entry(entries, now)?;
     let number = entry.generation.number;
     let peers = entry.network_trial.filter(|_| !entry.confirmed)?;
     let before = entries.iter().filter(|e| e.generation.number < number);
@@ -142,7 +142,10 @@ pub(super) fn pending_network_trial(
     before.then_some((number, peers))
 }
 
-pub(super) fn unmarked_expired_tries(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Vec<u64> {
+pub(super) fn expired_try_generations_to_mark_reverted(
+    entries: &[Arc<ConfigEntry>],
+    now: &ClockReading,
+) -> Vec<u64> {
     let is_expired = |e: &&Arc<ConfigEntry>| {
         !e.reverted && generation_state(e, now) == GenerationState::Reverted
     };
@@ -154,7 +157,10 @@ pub(super) fn unmarked_expired_tries(entries: &[Arc<ConfigEntry>], now: &ClockRe
 }
 
 /// Returns the newest confirmed generation, to which every `try` falls back.
-pub(super) fn last_confirmed(entries: &[Arc<ConfigEntry>], now: &ClockReading) -> Option<u64> {
+pub(super) fn last_confirmed_generation(
+    entries: &[Arc<ConfigEntry>],
+    now: &ClockReading,
+) -> Option<u64> {
     let is_confirmed =
         |e: &&Arc<ConfigEntry>| generation_state(e, now) == GenerationState::Confirmed;
     entries

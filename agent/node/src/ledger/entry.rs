@@ -214,7 +214,7 @@ pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
     Ok((entries, unreadable, newest))
 }
 
-pub(super) fn write_marker(
+pub(super) fn write_generation_state_marker(
     directory: &Path,
     number: u64,
     extension: &str,
@@ -269,5 +269,7 @@ enum ReadEntryError {
     #[error("the config generation file contains no config")]
     MissingConfig,
     #[error("the stored config is not valid for this version of the agent: {problems}")]
-    InvalidConfig { problems: machine_config::Problems },
+    InvalidConfig {
+        problems: machine_config::ConfigValidationErrors,
+    },
 }

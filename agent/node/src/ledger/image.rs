@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use machine_config::MachineConfig;
-use machine_plan::minor_versions::{OsImageVersions, PinnedVersions, VersionMismatch};
+use machine_plan::minor_versions::{KubernetesVersionMismatch, OsImageVersions, PinnedVersions};
 use machine_plan::observed::ObservedVersionPins;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub(super) fn read_pins_or_report_damage(directory: &Path) -> (PinnedVersions, O
     (PinnedVersions::default(), problem)
 }
 
-pub(super) fn pin_file_copies_differ(directory: &Path) -> bool {
+pub(super) fn version_pin_file_copies_differ(directory: &Path) -> bool {
     let [first, copy] = FILES.map(|file| std::fs::read(directory.join(file)).ok());
     first != copy
 }
@@ -60,7 +60,7 @@ impl Inner {
 impl Ledger {
     /// Sets the running image, if it is known, and resolves the versions of all stored configs
     /// against it.
-    pub fn with_image(mut self, image: Option<OsImageVersions>) -> Self {
+    pub fn with_running_image_versions(mut self, image: Option<OsImageVersions>) -> Self {
         self.inner
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner)
@@ -69,7 +69,7 @@ impl Ledger {
     }
 
     /// Returns the versions in the running image, if they are known.
-    pub const fn image(&self) -> Option<&OsImageVersions> {
+    pub const fn running_image_versions(&self) -> Option<&OsImageVersions> {
         self.image.as_ref()
     }
 
@@ -122,9 +122,12 @@ impl Ledger {
 
     /// Returns the reason if the config's Kubernetes version is not the one that this machine would
     /// run.
-    pub fn version_mismatch(&self, config: &MachineConfig) -> Option<VersionMismatch> {
+    pub fn kubernetes_version_mismatch(
+        &self,
+        config: &MachineConfig,
+    ) -> Option<KubernetesVersionMismatch> {
         self.pinned_versions()
-            .version_mismatch(config, self.image.as_ref()?)
+            .kubernetes_version_mismatch(config, self.image.as_ref()?)
     }
 
     /// Updates the pinned minor versions and returns whether they changed. The change is durable
@@ -173,7 +176,7 @@ mod tests {
             );
             Ledger::open(scratch.path(), crate::boot::ledger_clock_fn())
                 .unwrap()
-                .with_image(image)
+                .with_running_image_versions(image)
         };
         let runs = |ledger: &Ledger| {
             VersionedComponent::ALL.map(|part| {

@@ -63,7 +63,7 @@ fn accepted_config_survives_an_agent_restart() {
         1
     );
     let text = ledger
-        .generation_or_newest(1)
+        .generation_or_newest_if_zero(1)
         .unwrap()
         .text
         .expose()
@@ -71,7 +71,11 @@ fn accepted_config_survives_an_agent_restart() {
     let reopened = open(&fake_clock, directory.path());
     assert_eq!(active_generation(&reopened), Some(1));
     assert_eq!(
-        reopened.generation_or_newest(0).unwrap().text.expose(),
+        reopened
+            .generation_or_newest_if_zero(0)
+            .unwrap()
+            .text
+            .expose(),
         text
     );
     assert!(reopened.unreadable_files().is_empty());
@@ -115,7 +119,7 @@ fn try_mode_config_reverts_on_timeout_or_reboot_unless_confirmed() {
         // A killed agent restarts in the same boot and keeps the deadline.
         let ledger = open(&fake_clock, directory.path());
         assert_eq!(active_generation(&ledger), Some(2));
-        assert_eq!(ledger.pending_try_and_remaining_ms(), Some((2, 1)));
+        assert_eq!(ledger.try_mode_generation_and_remaining_ms(), Some((2, 1)));
         match end {
             "time" => fake_clock.advance(1),
             "reboot" => fake_clock.reboot(),
@@ -129,7 +133,7 @@ fn try_mode_config_reverts_on_timeout_or_reboot_unless_confirmed() {
             "{end}, after a reboot"
         );
         if after == 1 {
-            assert_eq!(ledger.mark_expired_tries().unwrap(), [2]);
+            assert_eq!(ledger.mark_expired_try_generations_reverted().unwrap(), [2]);
             assert_eq!(ledger.list_generations()[1].1, GenerationState::Reverted);
             assert!(matches!(
                 ledger.confirm_pending_config(None),

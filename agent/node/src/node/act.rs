@@ -13,7 +13,7 @@ use crate::host::image;
 use crate::kube::{drain, kubelet};
 use crate::ledger::ConfigEntry;
 use crate::network::{links, routes};
-use crate::paths::{note_path, unit_note_path};
+use crate::paths::{per_boot_note_path, unit_note_path};
 use crate::pki::certs;
 use crate::time::now_ms;
 use crate::upgrade::trial;
@@ -67,7 +67,7 @@ impl Node {
                 {
                     self.record_restart();
                 }
-                files::blank_per_boot_note(&unit_note_path(unit))?;
+                files::truncate_per_boot_note(&unit_note_path(unit))?;
                 prepare_unit_start(unit, entry)?;
                 let restarted = self.systemd.restart(unit).await;
                 // If systemd is about to restart the unit, it has the new inputs. Restarting it
@@ -78,12 +78,12 @@ impl Node {
                 files::write_per_boot_note(&unit_note_path(unit), inputs)
             }
             Action::ReloadUnit { unit, inputs } => {
-                files::blank_per_boot_note(&unit_note_path(unit))?;
+                files::truncate_per_boot_note(&unit_note_path(unit))?;
                 self.systemd.reload_or_start_unit(unit).await?;
                 files::write_per_boot_note(&unit_note_path(unit), inputs)
             }
             Action::StartUnit { unit, inputs } => {
-                files::blank_per_boot_note(&unit_note_path(unit))?;
+                files::truncate_per_boot_note(&unit_note_path(unit))?;
                 prepare_unit_start(unit, entry)?;
                 self.systemd.start(unit).await?;
                 files::write_per_boot_note(&unit_note_path(unit), inputs)
@@ -102,7 +102,7 @@ impl Node {
                 left_out,
                 digest,
             } => {
-                files::blank_per_boot_note(&note_path("applied"))?;
+                files::truncate_per_boot_note(&per_boot_note_path("applied"))?;
                 let access = self.default_cluster_access(entry);
                 // Record no release during a trial boot: its objects would stay in the cluster
                 // after a rollback.
@@ -112,7 +112,7 @@ impl Node {
                     .await?;
                 self.kube.delete_managed(&access, unwanted).await?;
                 self.kube.prune_removed_objects(&access, left_out).await?;
-                files::write_per_boot_note(&note_path("applied"), digest)
+                files::write_per_boot_note(&per_boot_note_path("applied"), digest)
             }
             Action::MarkNode { name, change } => {
                 let (kube, at) = self.client_and_access_for_own_node(entry);

@@ -15,7 +15,7 @@ use crate::{Node, facts};
 
 /// Background requests to API servers that may still be starting, or may not exist yet.
 #[derive(Default)]
-pub struct PendingApiProbes {
+pub struct BackgroundApiServerProbes {
     local_was_ready: AtomicBool,
     ready: BackgroundProbe<()>,
     node: BackgroundProbe<ObservedNode>,

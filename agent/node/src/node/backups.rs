@@ -42,15 +42,15 @@ impl Node {
     /// Reads a helper's runs, and detects a process that exited without a result. systemd is
     /// queried only while a run is open.
     async fn observe_runs(&self, helper: &BackupHelperProcess) -> LatestBackupRuns {
-        let runs = helper.read_run_history();
+        let runs = helper.read_latest_runs();
         let running = runs.last.as_ref().filter(|run| run.ended.is_none());
-        let since = running.map(|run| Duration::from_secs(run.began));
+        let since = running.map(|run| Duration::from_secs(run.uptime_at_start));
         if since.is_none_or(|began| crate::boot::uptime() <= began + START_GRACE_PERIOD) {
             return runs;
         }
         let ended = self.systemd.has_oneshot_finished(helper.unit).await;
         // Read again, because the run may have finished during the systemd query.
-        let mut runs = helper.read_run_history();
+        let mut runs = helper.read_latest_runs();
         if let Some(run) = runs.last.as_mut().filter(|run| run.ended.is_none())
             && ended
         {

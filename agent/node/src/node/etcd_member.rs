@@ -15,7 +15,7 @@ use machine_plan::observed::{EtcdRestoreProgress, Probe};
 use crate::etcd::LOOPBACK_ADDRESSES;
 use crate::etcd::cluster::{MembersReport, MembersToQuery, stored_peer_addresses};
 use crate::ledger::ConfigEntry;
-use crate::paths::note_path;
+use crate::paths::per_boot_note_path;
 use crate::time::now_ms;
 use crate::{Node, NodeError, facts, files};
 
@@ -80,7 +80,10 @@ impl Node {
             // A member with an alarm fails its health check but still serves reads. If it does not
             // respond at once, it is still starting.
             Probe::Unreadable(_) => {
-                let alarmed = tokio::time::timeout(QUICK_QUERY_TIMEOUT, self.etcd.is_alarmed(own));
+                let alarmed = tokio::time::timeout(
+                    QUICK_QUERY_TIMEOUT,
+                    self.etcd.has_leader_and_active_alarm(own),
+                );
                 alarmed.await == Ok(true)
             }
         };
@@ -375,7 +378,7 @@ impl Node {
             Ok(Some(operation)) => {
                 let (restored, etcd_in_use) = (
                     self.etcd_data.restore_progress(&operation.id),
-                    self.etcd_data.probe_in_use(),
+                    self.etcd_data.probe_database_file_lock(),
                 );
                 (Probe::Seen(operation), restored, etcd_in_use)
             }
@@ -438,16 +441,16 @@ impl Node {
                 )?;
                 let environment =
                     environment + &machine_plan::render::etcd_path_env_line(&entry.bundle.config);
-                files::write_per_boot_note(&note_path(env_file), &environment)?;
+                files::write_per_boot_note(&per_boot_note_path(env_file), &environment)?;
                 self.systemd.start(unit).await?;
                 self.etcd_data.sync_and_mark_restore_complete(operation)
             }
             Action::PlaceEtcd { order: operation } => {
                 self.etcd_data.install_restored(operation, &self.ledger)
             }
-            Action::SetEtcdAside { order: operation } => {
-                self.etcd_data.set_aside(operation, &self.ledger)
-            }
+            Action::SetEtcdAside { order: operation } => self
+                .etcd_data
+                .move_current_data_aside(operation, &self.ledger),
             Action::FinishEtcdOrder { order: operation } => Ok(self
                 .etcd_data
                 .finish_operation_and_clean_up(operation, &self.ledger)?),

@@ -77,12 +77,12 @@ impl Node {
                     .into_iter()
                     .zip(&desired.controllers)
                 {
-                    if !pods::has_started_from_manifest(
+                    if !pods::has_static_pod_started_from_manifest(
                         desired.pod_logs_dir(),
                         name,
                         &desired.hostname,
                         manifest,
-                    ) || !retire::is_localhost_port_open(port).await
+                    ) || !retire::may_be_listening_on_localhost(port).await
                     {
                         return None;
                     }
@@ -104,8 +104,10 @@ impl Node {
         to: u16,
     ) -> anyhow::Result<Vec<String>> {
         let client = self.kube.client(&self.default_cluster_access(entry))?;
-        let mut blockers =
-            skew::upgrade_blockers(to, &cluster::list_kubelet_versions(&client).await?);
+        let mut blockers = skew::reasons_api_server_upgrade_is_blocked(
+            to,
+            &cluster::list_kubelet_versions(&client).await?,
+        );
         for minor in from + 1..=to {
             for api in removed_apis(minor)
                 .into_iter()

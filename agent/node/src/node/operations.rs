@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::observed::{ControlPlaneStopLevel, PendingOperation};
+use machine_plan::observed::{PendingOperation, StoppedControlPlanePods};
 
 use crate::kube::drain::DrainSession;
 use crate::{EventSink, NodeError, durable, files};
@@ -39,7 +39,7 @@ pub struct OperationStore {
 struct OperationProgress {
     operation: MachineOperation,
     drain: Option<DrainSession>,
-    retire: ControlPlaneStopLevel,
+    retire: StoppedControlPlanePods,
     committed: bool,
     /// When this run of the agent accepted the operation. `None` if it was read from a record.
     accepted_at: Option<Instant>,
@@ -51,7 +51,7 @@ impl OperationProgress {
         Self {
             operation,
             drain: None,
-            retire: ControlPlaneStopLevel::Nothing,
+            retire: StoppedControlPlanePods::Nothing,
             committed: false,
             accepted_at: None,
             last_step_at: Instant::now(),
@@ -194,7 +194,7 @@ impl OperationStore {
 
     pub(crate) fn observe_current_operation(
         &self,
-    ) -> Option<(PendingOperation, ControlPlaneStopLevel)> {
+    ) -> Option<(PendingOperation, StoppedControlPlanePods)> {
         self.lock().as_ref().map(|open| {
             let observed = PendingOperation {
                 order: open.operation.clone(),

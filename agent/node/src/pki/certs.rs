@@ -30,7 +30,7 @@ pub struct LeafInspectionCache(Mutex<BTreeMap<&'static str, (String, ObservedLea
 
 /// Reads and inspects each leaf certificate and its key on disk. Returns the results by certificate
 /// name.
-pub fn observe_leaves(
+pub fn observe_leaf_certificates(
     leaves: &[LeafSpec],
     bundle: &ConfigBundle,
     cache: &LeafInspectionCache,

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::{DiskSelector, MachineConfig};
-use machine_plan::disks::{self as plan, Disk, DiskRefusal};
+use machine_plan::disks::{self as plan, Disk, DiskSelectionError};
 use machine_plan::mirror::selection::choose_mirrored_disks;
 use tokio::sync::watch;
 
@@ -31,7 +31,7 @@ use crate::storage::{disks, raid};
 use crate::upgrade::kernel_arguments;
 
 pub use reinstall::ExistingInstallation;
-use state::CarriedFiles;
+use state::PreInstallFiles;
 use write::InstallSource;
 
 /// Delay before the reboot, so that clients that watch the install receive its result.
@@ -95,7 +95,7 @@ impl Installer {
     /// Reboots into the first of an installed machine's disks. Returns `false` without rebooting if
     /// repeated attempts to boot that disk have failed or there are no EFI variables.
     pub async fn reboot_into_disk(&self, disks: &[&Disk]) -> anyhow::Result<bool> {
-        let selected = boot_entry::redirect_boot(disks).await?;
+        let selected = boot_entry::try_set_next_boot_to_installed_disk(disks).await?;
         if selected {
             restart(&self.emit_event).await;
         }
@@ -112,7 +112,10 @@ impl Installer {
         let name = accepted.bundle.config.hostname().to_string();
         self.report(&name, &format!("is being installed on {}", disks.first));
         if let Some(selector) = accepted.bundle.config.mirror_disk_selector() {
-            self.report(&name, &describe_mirror(disks.second.as_ref(), selector));
+            self.report(
+                &name,
+                &describe_planned_mirror(disks.second.as_ref(), selector),
+            );
         }
         let this = Arc::clone(self);
         tokio::spawn(async move {
@@ -197,7 +200,7 @@ impl Installer {
         at("config", 95);
         let arguments = accepted.bundle.config.hardware().kernel_arguments.clone();
         let store =
-            move || state::store_first_config(&volumes.state, accepted, &CarriedFiles::read());
+            move || state::store_first_config(&volumes.state, accepted, &PreInstallFiles::read());
         let speed = run_blocking(store).await?;
         raid::stop_arrays().await?;
         let (source, target) = (self.source.clone(), disk.clone());
@@ -256,7 +259,7 @@ pub(super) async fn make_disks_bootable(first: &Path, second: Option<&Path>) -> 
 }
 
 /// Completes the sentence "NAME ..." with the second disk of a new mirror.
-pub(super) fn describe_mirror(second: Option<&Disk>, selector: &DiskSelector) -> String {
+pub(super) fn describe_planned_mirror(second: Option<&Disk>, selector: &DiskSelector) -> String {
     match second {
         Some(second) => format!("will be mirrored on {second}"),
         None => format!(
@@ -294,7 +297,7 @@ pub fn select_install_disks(
     disks: &[Disk],
     selector: &DiskSelector,
     config: &MachineConfig,
-) -> Result<InstallDisks, DiskRefusal> {
+) -> Result<InstallDisks, DiskSelectionError> {
     let selector = disks::resolve_selector_path(selector);
     let (first, second) = match config.mirror_disk_selector() {
         Some(mirror) => {

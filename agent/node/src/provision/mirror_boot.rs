@@ -10,16 +10,16 @@ use anyhow::{Context, bail};
 use machine_plan::disks::Disk;
 use machine_plan::layout::{ESP_NAME, SystemVolume};
 use machine_plan::mirror::assembly::{
-    AssemblyPlan, MAX_BOOT_REDIRECTS, plan_assembly, record_trusting_only,
+    MAX_REBOOTS_TO_UP_TO_DATE_DISK, RaidAssemblyPlan, plan_assembly, record_with_only_this_disk,
 };
 
 use crate::boot;
 use crate::host::console::ConsoleInput;
 use crate::host::{boot_order, cmdline, firmware, programs};
 use crate::provision::mirror_setup;
-use crate::provision::reset::wipe::{self, OutdatedDisks};
+use crate::provision::reset::wipe::{self, OutOfSyncMirrorDisks};
 use crate::storage::layout::SystemVolumes;
-use crate::storage::mirror::assembly::FoundMirror;
+use crate::storage::mirror::assembly::DiscoveredMirrorDisks;
 use crate::storage::system_disks;
 use crate::upgrade::boot_loader::esp::{self, MountedEsp};
 use crate::upgrade::boot_loader::{self, mirror};
@@ -37,7 +37,7 @@ const PROMPT_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const PROMPT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts the arrays from the current disks, and carries out a pending reset.
-pub async fn start_mirror() -> anyhow::Result<()> {
+pub async fn assemble_mirror_at_boot() -> anyhow::Result<()> {
     let booted = system_disks::booted_disk()?;
     mirror_setup::convert_if_requested(&booted).await?;
     let (found, mut plan) = choose_disks(&booted).await?;
@@ -58,8 +58,8 @@ pub async fn start_mirror() -> anyhow::Result<()> {
 
 /// Chooses the members of the arrays. If only outdated data is available, waits for the current
 /// disk to be attached, or for an operator to accept the outdated data.
-async fn choose_disks(booted: &Path) -> anyhow::Result<(FoundMirror, AssemblyPlan)> {
-    let mut found = FoundMirror::wait_for_disks(booted).await?;
+async fn choose_disks(booted: &Path) -> anyhow::Result<(DiscoveredMirrorDisks, RaidAssemblyPlan)> {
+    let mut found = DiscoveredMirrorDisks::wait_for_disks(booted).await?;
     let (started, mut prompted, mut input) = (Instant::now(), None::<Instant>, None);
     loop {
         let refusal = match plan_assembly(&found.disks, &found.record) {
@@ -84,7 +84,7 @@ async fn choose_disks(booted: &Path) -> anyhow::Result<(FoundMirror, AssemblyPla
             prompted = Some(Instant::now());
         }
         tokio::time::sleep(PROMPT_POLL_INTERVAL).await;
-        found = FoundMirror::list(booted).await?;
+        found = DiscoveredMirrorDisks::list(booted).await?;
         match input.next_line() {
             Some(line) if line == CONFIRMATION => trust_first_complete_disk(&mut found),
             Some(_) => prompted = None,
@@ -93,10 +93,10 @@ async fn choose_disks(booted: &Path) -> anyhow::Result<(FoundMirror, AssemblyPla
     }
 }
 
-fn trust_first_complete_disk(found: &mut FoundMirror) {
+fn trust_first_complete_disk(found: &mut DiscoveredMirrorDisks) {
     let complete = found.disks.iter().find(|disk| {
         let superblock = disk.superblock(&found.record.mirror, SystemVolume::State);
-        superblock.is_some_and(|superblock| superblock.is_complete())
+        superblock.is_some_and(|superblock| superblock.has_full_data_copy())
     });
     if let Some(complete) = complete {
         let message = format!(
@@ -105,7 +105,7 @@ fn trust_first_complete_disk(found: &mut FoundMirror) {
         );
         tracing::warn!("{message}");
         boot::write_to_consoles(&format!("machined: {message}"));
-        found.record = record_trusting_only(&complete.disk, &found.record);
+        found.record = record_with_only_this_disk(&complete.disk, &found.record);
     }
 }
 
@@ -121,7 +121,7 @@ fn boots_another_system(root: &Path) -> anyhow::Result<bool> {
     if firmware::read_variable(esp::BOOT_PARTITION_EFI_VARIABLE).is_none() {
         return Ok(false);
     }
-    Ok(Some(mirror::next_usr_hash(root)?.as_str()) != esp::usr_hash(&cmdline::read()))
+    Ok(Some(mirror::next_boot_usr_verity_hash(root)?.as_str()) != esp::usr_hash(&cmdline::read()))
 }
 
 /// Reboots into the current disk, unless the outdated disk has booted the same OS.
@@ -145,7 +145,7 @@ async fn leave_outdated_system(booted: &Disk, current: &[Disk]) -> anyhow::Resul
     }
     let count = firmware::read_variable(REDIRECT_COUNT_VARIABLE);
     let count = count.and_then(|value| value.first().copied()).unwrap_or(0);
-    if count >= MAX_BOOT_REDIRECTS {
+    if count >= MAX_REBOOTS_TO_UP_TO_DATE_DISK {
         bail!(
             "the firmware keeps booting the outdated OS on {} (serial {}): remove that disk, or select {name} in the firmware's boot menu",
             booted.path,
@@ -176,13 +176,13 @@ async fn equalise_boot_partitions(disks: &[Disk]) -> Option<Disk> {
     let mount_first = async {
         let esp = MountedEsp::mount(esp_device(&disks[0])?).await?;
         mirror_setup::erase_request(esp.mount_point())?;
-        mirror::next_usr_hash(esp.mount_point())?;
+        mirror::next_boot_usr_verity_hash(esp.mount_point())?;
         anyhow::Ok(esp)
     };
     let first = mount_first.await.map_err(|error| report(&disks[0], error));
     let other = disks.get(1)?;
     let second = async {
-        let esp = MountedEsp::mount_second(esp_device(other)?).await?;
+        let esp = MountedEsp::mount_second_esp(esp_device(other)?).await?;
         boot_loader::list_and_repair_entries(esp.mount_point())?;
         anyhow::Ok(esp)
     };
@@ -221,9 +221,9 @@ async fn equalise_boot_partitions(disks: &[Disk]) -> Option<Disk> {
     }
 }
 
-fn outdated_disks(found: &FoundMirror, plan: &AssemblyPlan) -> OutdatedDisks {
+fn outdated_disks(found: &DiscoveredMirrorDisks, plan: &RaidAssemblyPlan) -> OutOfSyncMirrorDisks {
     let all = found.disks.iter().map(|inspected| &inspected.disk);
-    let mut outdated = OutdatedDisks::default();
+    let mut outdated = OutOfSyncMirrorDisks::default();
     for disk in all.clone().filter(|disk| found.record.mirror.owns(disk)) {
         let volumes = SystemVolume::ALL.into_iter();
         let lacking = volumes.filter(|volume| !plan.members(*volume).contains(disk));
@@ -232,7 +232,7 @@ fn outdated_disks(found: &FoundMirror, plan: &AssemblyPlan) -> OutdatedDisks {
             .extend(lacking.map(|volume| (disk.clone(), volume)));
     }
     let recorded = found.record.disks.iter();
-    let missing = recorded.filter(|entry| !all.clone().any(|disk| entry.describes(disk)));
+    let missing = recorded.filter(|entry| !all.clone().any(|disk| entry.matches_disk(disk)));
     outdated.missing = missing.map(ToString::to_string).collect();
     outdated
 }

@@ -23,8 +23,8 @@ use zeroize::Zeroizing;
 use crate::host::programs;
 use crate::host::systemd::Systemd;
 use crate::ledger::{ConfigSubmission, Ledger};
-use crate::provision::install::state::{self, CarriedFiles};
-use crate::provision::install::{describe_mirror, make_disks_bootable};
+use crate::provision::install::state::{self, PreInstallFiles};
+use crate::provision::install::{describe_planned_mirror, make_disks_bootable};
 use crate::storage::disks::content::UNFINISHED_INSTALL_MARKER;
 use crate::storage::layout::{self, MirrorSpec, NewLayout};
 use crate::storage::system_disks::{self, BOOTED_ESP_DEVICE};
@@ -54,7 +54,7 @@ struct FirstConfig {
     text: Secret,
     by: String,
     sent_ms: Option<i64>,
-    carried: CarriedFiles,
+    carried: PreInstallFiles,
 }
 
 fn serialize_exposed<S: Serializer>(secret: &Secret, to: S) -> Result<S::Ok, S::Error> {
@@ -105,7 +105,7 @@ pub async fn request_conversion(
             text: Secret::new(submission.text.clone()),
             by: submission.by.clone(),
             sent_ms: submission.sent_ms,
-            carried: CarriedFiles::read(),
+            carried: PreInstallFiles::read(),
         }),
     };
     files::remove_per_boot_note(Path::new(ERROR_PATH))?;
@@ -144,7 +144,7 @@ async fn prepare(request: SetupRequest) -> anyhow::Result<()> {
     let Some(config) = request.config else {
         return Ok(());
     };
-    let description = describe_mirror(second.as_ref(), &request.mirror);
+    let description = describe_planned_mirror(second.as_ref(), &request.mirror);
     boot::write_to_consoles(&format!("machined: this machine {description}"));
     // If the image was written to both disks, the second must stop being bootable before the reboot.
     if let Some(second) = &second {

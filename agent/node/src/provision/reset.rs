@@ -112,7 +112,7 @@ pub async fn run_reset_step(step: ResetStep) -> anyhow::Result<()> {
             let disk = system_disks::booted_disk()?;
             mirror_setup::convert_if_requested(&disk).await?;
             let volumes = SystemVolumes::on_single_disk(&disk).await?;
-            wipe::run_pending_wipe(&volumes, &wipe::OutdatedDisks::default()).await
+            wipe::run_pending_wipe(&volumes, &wipe::OutOfSyncMirrorDisks::default()).await
         }
     }
 }

@@ -18,8 +18,8 @@ use serde::Deserialize;
 use crate::host::programs;
 
 pub(crate) use partition::{
-    drop_page_cache, kernel_extent, parent_disk, parent_disk_in_sysfs, register_partitions,
-    wait_for_partition,
+    drop_page_cache, parent_disk, parent_disk_in_sysfs, partition_extent_from_sysfs,
+    register_partitions, wait_for_partition,
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<Stri
 }
 
 /// Like [`list_disks`], but a disk that a pod uses as a raw block volume counts as in use too.
-pub(crate) async fn list_disks_beside_pods() -> anyhow::Result<Vec<Disk>> {
+pub(crate) async fn list_disks_marking_pod_volumes_in_use() -> anyhow::Result<Vec<Disk>> {
     let mut disks = list_disks().await?;
     let pod_volumes = find_pod_volumes(&list_block_devices().await?)?;
     for disk in &mut disks {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::programs;
 use crate::storage::disks::boot_block::clear_boot_block;
-use crate::storage::disks::table::{self, ExistingData, PartitionEntry};
+use crate::storage::disks::table::{self, ExistingDataPolicy, PartitionEntry};
 use crate::storage::{disks, raid};
 
 pub use crate::storage::system_disks::current_layout;
@@ -178,7 +178,7 @@ pub(crate) async fn partition_first_disk(disk: &Path, spec: &MirrorSpec) -> anyh
     for entry in entries.iter_mut().filter(|entry| entry.name == ESP_NAME) {
         entry.uuid.clear();
     }
-    table::write_partitions(disk, &entries, ExistingData::Keep).await?;
+    table::write_partitions(disk, &entries, ExistingDataPolicy::Keep).await?;
     disks::register_partitions(disk).await.map(drop)
 }
 
@@ -207,7 +207,7 @@ pub(crate) async fn partition_second_disk(
             clear_boot_block(disk, entry.start, marker)?;
         }
     }
-    table::write_partitions(disk, &entries, ExistingData::Erase).await?;
+    table::write_partitions(disk, &entries, ExistingDataPolicy::Erase).await?;
     disks::register_partitions(disk).await.map(drop)
 }
 

@@ -52,6 +52,6 @@ pub fn degraded_condition() -> Option<Condition> {
 
 /// Asks the monitor to erase a disk and rebuild the mirror onto it. The monitor checks the disk
 /// again. A reboot discards a request that has not been started.
-pub fn request_replacement(serial_or_wwn: &str) -> Result<(), NodeError> {
+pub fn request_disk_replacement(serial_or_wwn: &str) -> Result<(), NodeError> {
     files::write_per_boot_note(&runtime_file(REQUEST_FILE), serial_or_wwn)
 }

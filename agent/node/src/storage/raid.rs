@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_plan::layout::SystemVolume;
-use machine_plan::mirror::status::{ArrayMember, MemberState, ObservedArray};
+use machine_plan::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
 use machine_plan::mirror::superblock::{MdSuperblock, SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET};
 
 use crate::host::programs;
@@ -164,10 +164,10 @@ fn read_array(volume: SystemVolume, dir: &Path) -> ObservedArray {
         let flags = read(entry.path().join("state"));
         let has = |flag| flags.trim().split(',').any(|own| own == flag);
         let state = match () {
-            () if !entry.path().join("block").exists() => MemberState::Detached,
-            () if has("faulty") => MemberState::Faulty,
-            () if has("in_sync") => MemberState::InSync,
-            () => MemberState::Rebuilding,
+            () if !entry.path().join("block").exists() => RaidMemberState::Detached,
+            () if has("faulty") => RaidMemberState::Faulty,
+            () if has("in_sync") => RaidMemberState::InSync,
+            () => RaidMemberState::Rebuilding,
         };
         Some(ArrayMember { partition, state })
     });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use machine_plan::layout::{DiskLayout, SystemVolume};
-use machine_plan::mirror::status::MemberState;
+use machine_plan::mirror::status::RaidMemberState;
 
 use crate::paths::MIRROR_RUNTIME_DIR;
 use crate::storage::{disks, raid};
@@ -66,10 +66,13 @@ pub fn list() -> anyhow::Result<Vec<SystemDisk>> {
     let booted = booted_disk().ok();
     let mut found = Vec::new();
     for member in raid::observe_array(SystemVolume::State).members {
-        if matches!(member.state, MemberState::InSync | MemberState::Rebuilding) {
+        if matches!(
+            member.state,
+            RaidMemberState::InSync | RaidMemberState::Rebuilding
+        ) {
             let disk = disks::parent_disk(Path::new(&member.partition))?;
             let rank = (
-                member.state != MemberState::InSync,
+                member.state != RaidMemberState::InSync,
                 Some(&disk) != booted.as_ref(),
             );
             let esp = first_partition(&disk)?;

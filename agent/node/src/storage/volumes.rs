@@ -225,7 +225,7 @@ async fn create_volume(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathB
 
 /// Clears the recorded inputs of the volumes unit if a volume's disk has disappeared, so that the
 /// unit runs again. Otherwise writes would go to the directory under the mount point.
-pub fn invalidate_unit_if_volume_lost(
+pub fn force_mount_unit_rerun_if_volume_lost(
     units: &mut BTreeMap<String, Probe<ObservedUnit>>,
     volumes: &[DataVolume],
 ) {

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use machine_config::generate::{self, ClusterDescription, NodeConfigAndSecrets, NodeDescription};
+use machine_config::generate::{
+    self, ClusterGenerationInput, NodeConfigAndSecrets, NodeHostnameAndRole,
+};
 use machine_config::{ClusterSecrets, ExternalEtcdCredentials, Role};
 use machine_pki::{
     CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, Secret, TlsUsage,
@@ -40,17 +42,17 @@ pub fn documents_on(
     let (url, client) = etcd.unzip();
     let secrets = generate::generate_secrets_with_external_etcd(client, created).unwrap();
     let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
-    let node = |hostname: &str, role| NodeDescription {
+    let node = |hostname: &str, role| NodeHostnameAndRole {
         hostname: hostname.to_owned(),
         role,
     };
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         name: "demo".to_owned(),
         endpoint: endpoint.to_owned(),
         kubernetes_version: kubernetes_version(),
         nodes: vec![node("cp1", Role::ControlPlane), node("w1", Role::Worker)],
         etcd_endpoints: url.into_iter().collect(),
-        ..ClusterDescription::default()
+        ..ClusterGenerationInput::default()
     };
     let nodes = generate::generate_node_documents(&description, &secrets, created).unwrap();
     (secrets, nodes.try_into().unwrap())

@@ -28,7 +28,7 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
 fn open_ledger(folder: &Path) -> Arc<Ledger> {
     let ledger = Ledger::open(folder, crate::boot::ledger_clock_fn()).unwrap();
     Arc::new(
-        ledger.with_image(
+        ledger.with_running_image_versions(
             kubernetes_version()
                 .parse::<machine_config::KubernetesVersion>()
                 .ok()

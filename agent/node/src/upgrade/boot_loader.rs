@@ -115,7 +115,7 @@ pub fn remove_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
 }
 
 /// Marks a boot entry as good after its trial boot, and removes the entries that it supersedes.
-pub fn confirm_entry(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
+pub fn mark_entry_good(root: &Path, entry: &BootEntry) -> anyhow::Result<()> {
     let confirmed = entry.marked_good();
     rename_entry(root, entry, &confirmed)?;
     let entries = list_and_repair_entries(root)?;
@@ -152,7 +152,7 @@ pub fn remove_legacy_entries(root: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::boot_entries::{BootTarget, ReachablePeers};
+    use machine_plan::boot_entries::{BootTarget, GatewayAndPeerReachability};
 
     use super::*;
 
@@ -180,20 +180,23 @@ mod tests {
             for count in 0.. {
                 let root = tempfile::tempdir().unwrap();
                 let root = root.path();
-                let old =
-                    BootEntry::new_trial_entry(&[], boot_target("old"), ReachablePeers::default())
-                        .marked_good();
+                let old = BootEntry::new_trial_entry(
+                    &[],
+                    boot_target("old"),
+                    GatewayAndPeerReachability::default(),
+                )
+                .marked_good();
                 add_entry(root, &old).unwrap();
                 steps::record(count);
                 let result = (|| {
                     let new = BootEntry::new_trial_entry(
                         &list_and_repair_entries(root)?,
                         boot_target("new"),
-                        ReachablePeers::default(),
+                        GatewayAndPeerReachability::default(),
                     );
                     add_entry(root, &new)?;
                     if good {
-                        confirm_entry(root, &new)
+                        mark_entry_good(root, &new)
                     } else {
                         rename_entry(root, &new, &new.marked_failed())
                     }
@@ -227,14 +230,18 @@ mod tests {
         let root = root.path();
         add_entry(
             root,
-            &BootEntry::new_trial_entry(&[], boot_target("old"), ReachablePeers::default())
-                .marked_good(),
+            &BootEntry::new_trial_entry(
+                &[],
+                boot_target("old"),
+                GatewayAndPeerReachability::default(),
+            )
+            .marked_good(),
         )
         .unwrap();
         let new = BootEntry::new_trial_entry(
             &list_and_repair_entries(root).unwrap(),
             boot_target("new"),
-            ReachablePeers::default(),
+            GatewayAndPeerReachability::default(),
         );
         add_entry(root, &new).unwrap();
         add_entry(root, &new.marked_failed()).unwrap();

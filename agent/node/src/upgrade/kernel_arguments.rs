@@ -6,7 +6,9 @@
 use std::path::Path;
 
 use anyhow::{bail, ensure};
-use machine_plan::boot_entries::{self, BootEntry, BootTarget, CONFIG_ARGS_MARKER, ReachablePeers};
+use machine_plan::boot_entries::{
+    self, BootEntry, BootTarget, CONFIG_KERNEL_ARGS_SEPARATOR, GatewayAndPeerReachability,
+};
 use machine_plan::render::KERNEL_CMDLINE_FILE;
 
 use crate::host::cmdline;
@@ -62,7 +64,7 @@ pub async fn install_kernel_arguments(partition: &Path, wanted: &[String]) -> an
 /// Returns the image's own command line, followed by a marker and the config's arguments. Returns
 /// `None` if the config adds no arguments.
 pub fn extend_cmdline(embedded: &str, extra: &str) -> Option<String> {
-    (!extra.is_empty()).then(|| format!("{embedded} {CONFIG_ARGS_MARKER} {extra}"))
+    (!extra.is_empty()).then(|| format!("{embedded} {CONFIG_KERNEL_ARGS_SEPARATOR} {extra}"))
 }
 
 /// Adds a boot entry with the arguments unless it is already the default. `root` is the mount point
@@ -71,7 +73,7 @@ fn ensure_boot_entry(
     root: &Path,
     image: &KernelImage,
     wanted: &str,
-    gateways: ReachablePeers,
+    gateways: GatewayAndPeerReachability,
 ) -> anyhow::Result<()> {
     boot_loader::remove_legacy_entries(root)?;
     let target = BootTarget {
@@ -120,7 +122,7 @@ fn ensure_boot_entry(
 mod tests {
     use super::*;
 
-    const REACHABLE: ReachablePeers = ReachablePeers {
+    const REACHABLE: GatewayAndPeerReachability = GatewayAndPeerReachability {
         ipv4: true,
         ipv6: false,
         control_plane: false,
@@ -177,7 +179,7 @@ mod tests {
         let second = boot_loader::list_and_repair_entries(root)
             .unwrap()
             .remove(0);
-        boot_loader::confirm_entry(root, &second).unwrap();
+        boot_loader::mark_entry_good(root, &second).unwrap();
         put("").unwrap();
         let last = boot_loader::list_and_repair_entries(root)
             .unwrap()
@@ -223,7 +225,7 @@ mod tests {
             let old = boot_loader::list_and_repair_entries(root)
                 .unwrap()
                 .remove(0);
-            boot_loader::confirm_entry(root, &old).unwrap();
+            boot_loader::mark_entry_good(root, &old).unwrap();
             steps::record(count);
             let interrupted = ensure_boot_entry(root, &image(), "new", REACHABLE).is_err();
             steps::recorded();

@@ -14,7 +14,7 @@ use machine_plan::boot_entries::{self, BootEntry, BootTarget};
 use machine_plan::layout::DiskLayout;
 use machine_plan::minor_versions::BundledMinorVersions;
 use machine_plan::reinstall::RecordedOsVersions;
-use machine_plan::release::{LastTrial, OsSlots, OsVersion, ReleaseManifest, RollbackError};
+use machine_plan::release::{LastUpgradeTrial, OsSlots, OsVersion, ReleaseManifest, RollbackError};
 use machine_plan::trial::HealthSnapshot;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ use crate::upgrade::boot_loader::partitions::BootPartitions;
 use crate::upgrade::trial::{self, TrialRecord};
 use crate::upgrade::{boot_loader, kernel_arguments};
 
-pub use config_check::{inactive_slot_config_problems, run_accepts_command};
+pub use config_check::{inactive_slot_config_problems, run_config_compatibility_check};
 pub use receive::{ReceiveError, extract_release_chunk, receive_release};
 pub(crate) use slot::EMPTY_SLOT_NAME;
 
@@ -135,7 +135,7 @@ impl InstalledVersions {
     pub fn rollback_target_version(&self) -> Result<OsVersion, RollbackError> {
         let last_trial_of = |record: &TrialRecord| {
             let failed = record.outcome.as_ref().filter(|outcome| !outcome.kept);
-            Some(LastTrial {
+            Some(LastUpgradeTrial {
                 from: record.from,
                 to: record.to?,
                 rollback: record.rollback,
@@ -161,7 +161,7 @@ impl InstalledVersions {
 }
 
 /// Reads the slots' history from a state partition that is mounted at `var`.
-pub(crate) fn slot_history(var: &Path) -> RecordedOsVersions {
+pub(crate) fn read_recorded_os_versions(var: &Path) -> RecordedOsVersions {
     let trial = TrialRecord::read(&paths::path_under_state_mount(
         var,
         paths::TRIAL_BOOT_RECORD_FILE,
@@ -499,7 +499,7 @@ mod tests {
                 &BootEntry::new_trial_entry(
                     &all(),
                     target,
-                    boot_entries::ReachablePeers::default(),
+                    boot_entries::GatewayAndPeerReachability::default(),
                 ),
             )
             .unwrap();

@@ -12,7 +12,7 @@ use anyhow::Context;
 use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
 use machine_plan::release::OsVersion;
 pub use machine_plan::trial::TrialOutcome;
-use machine_plan::trial::{HealthSnapshot, TrialProgress, required_health_check};
+use machine_plan::trial::{HealthSnapshot, TrialProgress, health_check_for_trial_boot};
 use serde::{Deserialize, Serialize};
 
 pub use self::health::sample_health;
@@ -24,7 +24,7 @@ use crate::host::image;
 use crate::host::systemd::Systemd;
 use crate::ledger::Ledger;
 use crate::paths;
-use crate::paths::note_path;
+use crate::paths::per_boot_note_path;
 use crate::time::now_ms;
 use crate::upgrade::boot_loader;
 use crate::upgrade::boot_loader::partitions::BootPartitions;
@@ -233,7 +233,7 @@ pub fn upgrade_failed_condition() -> Option<Condition> {
 
 /// Returns the running version if it was kept without health checks. This happens if the firmware
 /// cannot rename the boot entry, because the boot loader then does not count the boot.
-pub fn version_kept_unchecked() -> Option<OsVersion> {
+pub fn version_kept_without_health_checks() -> Option<OsVersion> {
     let record = TrialRecord::load().filter(|record| record.never_ran(&boot::boot_id()))?;
     record
         .to
@@ -242,7 +242,7 @@ pub fn version_kept_unchecked() -> Option<OsVersion> {
 
 /// Returns the running version if [an older agent](TrialRecord::started_by_older_agent) started the
 /// upgrade to it.
-pub fn version_from_older_agent_upgrade() -> Option<OsVersion> {
+pub fn running_version_if_upgraded_by_older_agent() -> Option<OsVersion> {
     let record = TrialRecord::load().filter(TrialRecord::started_by_older_agent)?;
     record.to.filter(|to| *to == image::os_version())
 }
@@ -282,7 +282,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
     let mut record = TrialRecord::for_boot_entry(TrialRecord::load(), &entry);
     record.save_progress(&entry);
     let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::ledger_clock_fn()).ok();
-    let mut check = required_health_check(&entry, record.before.clone());
+    let mut check = health_check_for_trial_boot(&entry, record.before.clone());
     let started = Instant::now();
     let outcome = loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -335,7 +335,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
 /// cluster objects.
 async fn finish_trial() -> anyhow::Result<()> {
     hardware_watchdog::restore_after_trial_boot().await;
-    Ok(files::remove_per_boot_note(&note_path("applied"))?)
+    Ok(files::remove_per_boot_note(&per_boot_note_path("applied"))?)
 }
 
 fn describe_entry(entry: &BootEntry) -> String {
@@ -371,7 +371,7 @@ async fn conclude_entry(entry: &BootEntry, passed: bool) -> anyhow::Result<BootE
         .await?
         .context("cannot store the result of the trial boot: cannot find the boot partition")?;
     let concluded = if passed {
-        boot_loader::confirm_entry(esp.mount_point(), entry)?;
+        boot_loader::mark_entry_good(esp.mount_point(), entry)?;
         entry.marked_good()
     } else {
         boot_loader::rename_entry(esp.mount_point(), entry, &entry.marked_failed())?;
@@ -451,7 +451,11 @@ mod tests {
             version: Some(version("1.3.0")),
             arguments: None,
         };
-        let next = BootEntry::new_trial_entry(&[], target, boot_entries::ReachablePeers::default());
+        let next = BootEntry::new_trial_entry(
+            &[],
+            target,
+            boot_entries::GatewayAndPeerReachability::default(),
+        );
         let lost = TrialRecord::for_boot_entry(Some(kept.clone()), &next);
         assert_eq!(
             (lost.to, lost.floor),

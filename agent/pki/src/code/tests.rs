@@ -84,17 +84,17 @@ fn enrolment_code_checksum_detects_one_wrong_character_or_two_swapped_ones() {
 #[test]
 fn enrolment_proof_verifies_only_with_the_same_sender_channel_and_code() {
     let code = EnrolmentCode::generate().unwrap();
-    let proof = code.compute_proof(ProofSender::Client, b"channel");
-    assert!(code.verify_proof(ProofSender::Client, b"channel", &proof));
-    assert!(!code.verify_proof(ProofSender::Machine, b"channel", &proof));
-    assert!(!code.verify_proof(ProofSender::Client, b"another", &proof));
+    let proof = code.compute_proof(EnrolmentProofSender::Client, b"channel");
+    assert!(code.verify_proof(EnrolmentProofSender::Client, b"channel", &proof));
+    assert!(!code.verify_proof(EnrolmentProofSender::Machine, b"channel", &proof));
+    assert!(!code.verify_proof(EnrolmentProofSender::Client, b"another", &proof));
     assert!(!EnrolmentCode::generate().unwrap().verify_proof(
-        ProofSender::Client,
+        EnrolmentProofSender::Client,
         b"channel",
         &proof
     ));
-    assert!(!code.verify_proof(ProofSender::Client, b"channel", &proof[..31]));
-    assert!(!code.verify_proof(ProofSender::Client, b"channel", b""));
+    assert!(!code.verify_proof(EnrolmentProofSender::Client, b"channel", &proof[..31]));
+    assert!(!code.verify_proof(EnrolmentProofSender::Client, b"channel", b""));
 }
 
 /// The client and the machine may be different builds, so the proof format must not change. The
@@ -105,11 +105,11 @@ fn enrolment_proof_matches_hmac_sha256_test_vectors() {
     let code = EnrolmentCode::parse(&with_checksum("000000000000000000")).unwrap();
     let hex = |side| data_encoding::HEXLOWER.encode(&code.compute_proof(side, b"channel"));
     assert_eq!(
-        hex(ProofSender::Client),
+        hex(EnrolmentProofSender::Client),
         "3521e7869f145abaaa041458bec033c3ad83628ff7e84dd4f143c1006c4de46a"
     );
     assert_eq!(
-        hex(ProofSender::Machine),
+        hex(EnrolmentProofSender::Machine),
         "3f1b5dd4d17a7399cc26dc831f6d0711e9f1ee33f036be086634b890a3ccdfc7"
     );
 }

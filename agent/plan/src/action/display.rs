@@ -5,7 +5,7 @@ use std::fmt;
 use super::Action;
 use crate::etcd_operation::RecoverySource;
 use crate::maintenance_lock::is_lock_renewal;
-use crate::observed::ControlPlaneStopLevel;
+use crate::observed::StoppedControlPlanePods;
 use crate::serving::sanitize_for_display;
 
 impl Action {
@@ -203,7 +203,7 @@ impl fmt::Display for Action {
                 held.iter().try_for_each(|why| write!(f, "; {why}"))
             }
             Self::StopPods {
-                pods: ControlPlaneStopLevel::ApiServer,
+                pods: StoppedControlPlanePods::ApiServer,
                 ..
             } => write!(f, "stop the API server ({object})"),
             Self::StopPods { .. } => write!(f, "stop controller manager and scheduler ({object})"),

@@ -151,7 +151,10 @@ fn future_backup_timestamp_makes_a_backup_due_and_uptime_paces_the_next_ones() {
 fn run(began: u64, ended: Option<BackupRunResult>) -> LatestBackupRuns {
     LatestBackupRuns {
         end: ended.clone(),
-        last: Some(BackupRun { began, ended }),
+        last: Some(BackupRun {
+            uptime_at_start: began,
+            ended,
+        }),
     }
 }
 

@@ -20,7 +20,7 @@ pub struct DesiredClusterObjects {
     /// name. They are derived from `wanted`.
     pub unwanted: Vec<Value>,
     /// The objects that only an earlier config of this machine contained. See
-    /// [`super::DesiredState::with_dropped_objects`].
+    /// [`super::DesiredState::with_objects_removed_from_config`].
     pub dropped: Vec<ObjectRemovedFromConfig>,
 }
 

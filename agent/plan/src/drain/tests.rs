@@ -58,7 +58,7 @@ impl Scenario {
         for second in 0..10_000 {
             let result = self.pass(&mut drainer, &mut evicted_at, second);
             let drain = drainer.finish_pass(result, seconds(second), seconds(second));
-            if drain.is_over() {
+            if drain.is_finished_or_timed_out() {
                 let cancelled = !drain.held.is_empty() && limits.hard_drain_timeout().is_none();
                 let end = if cancelled {
                     End::Cancelled
@@ -99,7 +99,7 @@ impl Scenario {
                 now,
             );
         }
-        if drainer.pods_are_done(now) {
+        if drainer.all_pods_gone_or_timed_out(now) {
             let attached = (gone_at..gone_at + self.detaches_in).contains(&second);
             drainer
                 .record_attached_volumes(Vec::from_iter(attached.then(|| "vol".to_owned())), now);
@@ -307,7 +307,7 @@ fn pods_that_come_back_to_the_cordoned_node_are_not_evicted_again() {
     assert!(
         drainer
             .finish_pass(Ok(()), seconds(11), seconds(11))
-            .is_over()
+            .is_finished_or_timed_out()
     );
 }
 

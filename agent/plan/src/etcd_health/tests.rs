@@ -23,10 +23,10 @@ fn observed_cluster(rows: &[&str], read_succeeds: bool) -> ObservedEtcdCluster {
                 },
             },
             told: if responds {
-                Probe::Seen(MemberStatus {
+                Probe::Seen(ReportedEtcdMemberStatus {
                     db_bytes: 100 * MIB,
                     db_bytes_in_use: 30 * MIB,
-                    ..MemberStatus::default()
+                    ..ReportedEtcdMemberStatus::default()
                 })
             } else {
                 Probe::Unreadable(why())
@@ -36,7 +36,7 @@ fn observed_cluster(rows: &[&str], read_succeeds: bool) -> ObservedEtcdCluster {
     };
     ObservedEtcdCluster {
         maintenance_lock: Probe::Absent,
-        alarms_left: Vec::new(),
+        stale_alarms: Vec::new(),
         members: rows.iter().enumerate().map(member).collect(),
         read: if read_succeeds {
             Probe::Seen(())
@@ -84,7 +84,7 @@ fn reports_unreachable_members_lost_quorum_missing_leader_learners_and_alarms() 
             ],
         ),
     ] {
-        let findings = observed_cluster(rows, read_succeeds).findings();
+        let findings = observed_cluster(rows, read_succeeds).find_problems();
         let messages: Vec<_> = findings
             .iter()
             .map(|f| format!("{} / {}", f.cause, f.next))
@@ -109,8 +109,7 @@ fn advises_against_one_an_even_number_or_more_than_seven_etcd_voters() {
         (5, None),
         (9, Some("seven are enough")),
     ] {
-        let advice =
-            observed_cluster(&vec!["cp follows"; count], true).voter_advice_and_lock_note();
+        let advice = observed_cluster(&vec!["cp follows"; count], true).informational_notes();
         assert_eq!(advice.len(), usize::from(expected.is_some()), "{advice:?}");
         assert!(
             advice.iter().zip(expected).all(|(a, w)| a.contains(w)),
@@ -122,7 +121,9 @@ fn advises_against_one_an_even_number_or_more_than_seven_etcd_voters() {
 #[test]
 fn disarm_is_refused_for_corrupt_alarm_unreachable_member_or_database_near_quota() {
     let mut etcd = observed_cluster(&["cp1 leads NOSPACE", "cp2 follows", "cp3 -"], true);
-    let refused = |etcd: &ObservedEtcdCluster, id, alarm| etcd.disarm_refusal(MemberId(id), alarm);
+    let refused = |etcd: &ObservedEtcdCluster, id, alarm| {
+        etcd.reason_not_to_disarm_alarm(MemberId(id), alarm)
+    };
     assert_eq!(refused(&etcd, 10, "NOSPACE"), None);
     assert!(refused(&etcd, 12, "NOSPACE").is_some());
     assert!(refused(&etcd, 10, "CORRUPT").is_some());

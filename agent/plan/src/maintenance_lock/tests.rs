@@ -131,7 +131,7 @@ fn etcd_member_removal_needs_a_quorum_without_the_leaving_lock_holder() {
         ..maintenance_lock(id)
     };
     let refused = |members: &[EtcdMember], maintenance_lock: &MaintenanceLock| {
-        removal_refusal_during_leave(members, MemberId(3), Some(maintenance_lock))
+        reason_not_to_remove_while_another_leaves(members, MemberId(3), Some(maintenance_lock))
     };
     let why = refused(&three, &leaves(1)).unwrap();
     assert!(
@@ -145,7 +145,7 @@ fn etcd_member_removal_needs_a_quorum_without_the_leaving_lock_holder() {
     assert_eq!(refused(&three, &leaves(3)), None);
     assert_eq!(refused(&three, &maintenance_lock(1)), None);
     assert_eq!(
-        removal_refusal_during_leave(&three, MemberId(3), None),
+        reason_not_to_remove_while_another_leaves(&three, MemberId(3), None),
         None
     );
 }
@@ -160,7 +160,7 @@ fn lock_held_for_leaving_etcd_keeps_that_purpose_on_reboot() {
         revision: 7,
     };
     let wanted = |existing: Option<&ObservedLock>| {
-        purpose_unless_already_leaving(LockPurpose::Reboot, MemberId(1), existing)
+        lock_purpose_to_store(LockPurpose::Reboot, MemberId(1), existing)
     };
     assert_eq!(
         wanted(Some(&existing(1, LockPurpose::Leave))),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use machine_config::{ComponentSource, EtcdRunAs, MachineConfig, Role};
+use machine_config::{ComponentImageSource, EtcdRunAs, MachineConfig, Role};
 use serde::{Deserialize, Serialize};
 
 use super::BundledMinorVersions;
@@ -104,7 +104,7 @@ impl VersionedComponent {
     /// Whether the component's binary comes from the OS image instead of a registry.
     pub fn runs_from_os_image(self, config: &MachineConfig) -> bool {
         self == Self::Kubelet
-            || *config.control_plane_image_source() == ComponentSource::Embedded
+            || *config.control_plane_image_source() == ComponentImageSource::Embedded
             || (self == Self::Etcd && config.etcd_run_as() == EtcdRunAs::Unit)
     }
 }
@@ -145,7 +145,10 @@ impl MinorUpgrade {
         let api_server = VersionedComponent::ApiServer
             .desired_minor(config)
             .filter(|own| *own < self.minor);
-        match (self.part, bundled.alternatives_if_missing(self)) {
+        match (
+            self.part,
+            bundled.describe_alternatives_if_not_bundled(self),
+        ) {
             (_, Some(others)) => Some(format!(
                 "the machine's OS image bundles {others}, but not {}",
                 self.part.format_version(self.minor)
@@ -186,14 +189,14 @@ pub struct MinorVersionStatus {
     /// The minor versions that the machine's OS image bundles.
     pub bundled: BundledMinorVersions,
     /// The versions of each component that the machine runs.
-    pub components: BTreeMap<VersionedComponent, ComponentMinors>,
+    pub components: BTreeMap<VersionedComponent, DesiredAndRunningMinor>,
     /// The reason why the machine rolled back its last minor version upgrade, if it did.
     pub rollback_reason: Option<String>,
 }
 
 /// The desired and the running minor version of one component.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ComponentMinors {
+pub struct DesiredAndRunningMinor {
     /// The minor version that the component should run.
     pub desired: u16,
     /// The minor version that the running component reports, or `None` if it is not responding.

@@ -31,7 +31,7 @@ impl BundledMinorVersions {
 
     /// If the target version is not bundled, lists the versions that are, such as "etcd 3.6, 3.7".
     /// Returns `None` if the target is bundled.
-    pub fn alternatives_if_missing(&self, target: MinorUpgrade) -> Option<String> {
+    pub fn describe_alternatives_if_not_bundled(&self, target: MinorUpgrade) -> Option<String> {
         let mut all = self.for_component(target.part).to_vec();
         all.sort_unstable();
         let versions: Vec<_> = all

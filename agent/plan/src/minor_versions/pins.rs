@@ -1,6 +1,8 @@
 //! The minor versions that a machine has stored, and the component versions that follow from them.
 
-use machine_config::{ComponentSource, KubernetesVersion, MachineConfig, RunningComponentVersions};
+use machine_config::{
+    ComponentImageSource, KubernetesVersion, MachineConfig, RunningComponentVersions,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{BundledMinorVersions, MinorUpgrade, OsImageVersions, VersionedComponent, skew};
@@ -15,7 +17,8 @@ use crate::snapshot::SnapshotMinorVersions;
 pub struct PinnedVersions {
     /// The Kubernetes minor version that the machine ran when it first joined a cluster. Configs may
     /// keep specifying it after an upgrade.
-    began: Option<u16>,
+    #[serde(rename = "began")]
+    initial_kubernetes_minor: Option<u16>,
     etcd: Option<u16>,
     api_server: Option<u16>,
     controllers: Option<u16>,
@@ -38,7 +41,7 @@ pub struct PinnedVersions {
 
 /// A mismatch between the Kubernetes version in a config and the version that the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VersionMismatch {
+pub struct KubernetesVersionMismatch {
     /// A description of the mismatch.
     pub reason: String,
     /// The version or version range that the config could specify instead.
@@ -66,10 +69,10 @@ impl PinnedVersions {
         );
         let version_for = |pinned: Option<u16>| match (config.control_plane_image_source(), pinned)
         {
-            (ComponentSource::Embedded, _) => {
+            (ComponentImageSource::Embedded, _) => {
                 image.oldest_kubernetes_at_least(pinned.unwrap_or(0).max(kubelet.minor()))
             }
-            (ComponentSource::Registry(_), Some(minor)) if minor > configured.minor() => {
+            (ComponentImageSource::Registry(_), Some(minor)) if minor > configured.minor() => {
                 Some(image.oldest_kubernetes_at_least(minor))
                     .filter(|own| own.minor() == minor)
                     .or_else(|| {
@@ -79,7 +82,7 @@ impl PinnedVersions {
                     })
                     .unwrap_or(configured)
             }
-            (ComponentSource::Registry(_), _) => configured,
+            (ComponentImageSource::Registry(_), _) => configured,
         };
         let versions = RunningComponentVersions {
             api_server: version_for(self.api_server),
@@ -97,27 +100,27 @@ impl PinnedVersions {
     /// Returns a mismatch if the config's Kubernetes version is incompatible with the version that
     /// the machine runs. With images from a registry, the skew policy allows any API server that is
     /// no older than the kubelet and at most three minor versions newer.
-    pub fn version_mismatch(
+    pub fn kubernetes_version_mismatch(
         &self,
         config: &MachineConfig,
         image: &OsImageVersions,
-    ) -> Option<VersionMismatch> {
+    ) -> Option<KubernetesVersionMismatch> {
         let versions = self
             .resolve_versions(config.clone(), image)
             .running_component_versions()
             .filter(|_| config.role().is_kubernetes_node())?;
         let (configured, kubelet) = (config.configured_kubernetes_version(), versions.kubelet);
         let newest = kubelet.minor() + skew::max_kubelet_skew(kubelet.minor());
-        let was_upgraded = self.began.is_some_and(|since| {
+        let was_upgraded = self.initial_kubernetes_minor.is_some_and(|since| {
             (since..versions.api_server.minor()).contains(&configured.minor())
         });
         let (fits, running, suggested) = match config.control_plane_image_source() {
-            ComponentSource::Embedded => (
+            ComponentImageSource::Embedded => (
                 config.matches_kubernetes_version(versions.api_server),
                 versions.api_server,
                 versions.api_server.to_minor_string(),
             ),
-            ComponentSource::Registry(_) => (
+            ComponentImageSource::Registry(_) => (
                 (kubelet.minor()..=newest).contains(&versions.api_server.minor()),
                 kubelet,
                 format!("v1.{} to v1.{newest}", kubelet.minor()),
@@ -141,7 +144,7 @@ impl PinnedVersions {
                 configured.to_minor_string()
             )
         };
-        (!fits && !was_upgraded).then_some(VersionMismatch {
+        (!fits && !was_upgraded).then_some(KubernetesVersionMismatch {
             reason: why,
             suggested_version: suggested,
         })
@@ -159,7 +162,8 @@ impl PinnedVersions {
         if let Some(versions) = config.running_component_versions() {
             if in_cluster {
                 self.kubelet = self.kubelet.max(Some(versions.kubelet.minor()));
-                self.began.get_or_insert(versions.api_server.minor());
+                self.initial_kubernetes_minor
+                    .get_or_insert(versions.api_server.minor());
             }
             if has_data {
                 self.etcd = self.etcd.max(Some(versions.etcd));
@@ -193,7 +197,7 @@ impl PinnedVersions {
             .resolve_versions(config.clone(), image)
             .api_server_version();
         if let Some(minor) = data.kubernetes.filter(|minor| *minor > would_start.minor()) {
-            self.began = Some(would_start.minor());
+            self.initial_kubernetes_minor = Some(would_start.minor());
             for component in [
                 &mut self.api_server,
                 &mut self.controllers,
@@ -351,7 +355,7 @@ impl PinnedVersions {
 fn describe_missing(bundled: &BundledMinorVersions, need: MinorUpgrade) -> Option<String> {
     Some(format!(
         "bundles {}, but this machine runs {}",
-        bundled.alternatives_if_missing(need)?,
+        bundled.describe_alternatives_if_not_bundled(need)?,
         need.part.format_version(need.minor)
     ))
 }

@@ -74,8 +74,16 @@ mod tests {
 
     #[test]
     fn running_backup_is_awaited_and_a_failure_is_reported_before_the_retry() {
-        let after =
-            |ended| pre_upgrade_backup_state(&[], Some(&BackupRun { began: 1, ended }), NOW);
+        let after = |ended| {
+            pre_upgrade_backup_state(
+                &[],
+                Some(&BackupRun {
+                    uptime_at_start: 1,
+                    ended,
+                }),
+                NOW,
+            )
+        };
         let failed = |at| BackupRunResult {
             at,
             failed: Some(BackupFailure {

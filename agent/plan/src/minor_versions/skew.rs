@@ -24,7 +24,10 @@ pub struct NodeVersionInfo {
 }
 
 /// Returns the reasons why the cluster's API servers cannot be upgraded to this minor version.
-pub fn upgrade_blockers(api_server: u16, nodes: &[NodeVersionInfo]) -> Vec<String> {
+pub fn reasons_api_server_upgrade_is_blocked(
+    api_server: u16,
+    nodes: &[NodeVersionInfo],
+) -> Vec<String> {
     let why = |node: &NodeVersionInfo| match node.kubelet {
         _ if node.foreign_control_plane => Some(format!(
             "control plane {} does not run the machined agent and cannot be upgraded: remove it from the cluster first",

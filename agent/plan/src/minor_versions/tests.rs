@@ -68,7 +68,7 @@ fn new_machine_runs_the_configured_version_and_existing_one_stays_pinned() {
     assert_eq!(running_minors(&existing_pins(&old), &old), [6, 35, 35, 35]);
     assert_eq!(running_minors(&existing_pins(&old), &new), [6, 35, 35, 35]);
     let mismatch = existing_pins(&old)
-        .version_mismatch(&new, &image_with_all_versions())
+        .kubernetes_version_mismatch(&new, &image_with_all_versions())
         .unwrap();
     assert!(
         mismatch.reason.contains("rollout start --kubernetes v1.37"),
@@ -80,7 +80,7 @@ fn new_machine_runs_the_configured_version_and_existing_one_stays_pinned() {
             true,
             true,
         )
-        .version_mismatch(&old, &image_with_all_versions());
+        .kubernetes_version_mismatch(&old, &image_with_all_versions());
     assert!(
         reverted
             .unwrap()
@@ -113,7 +113,7 @@ fn unpinned_etcd_and_kubernetes_versions_come_from_etcd_data_or_else_the_default
             "{configured} on {found:?}"
         );
         assert_eq!(
-            pins.version_mismatch(&config, &image_with_all_versions()),
+            pins.kubernetes_version_mismatch(&config, &image_with_all_versions()),
             None,
             "{configured} on {found:?}"
         );
@@ -150,7 +150,7 @@ fn components_upgrade_separately_kubelet_after_a_reboot_and_old_config_stays_val
             pins = upgraded(pins, part, minor).with_pending_kubelet_upgrade("one");
             assert_eq!(running_minors(&pins, &config)[etcd..], expected, "{source}");
             assert_eq!(
-                pins.version_mismatch(&config, &image_with_all_versions()),
+                pins.kubernetes_version_mismatch(&config, &image_with_all_versions()),
                 None
             );
         }
@@ -163,7 +163,7 @@ fn components_upgrade_separately_kubelet_after_a_reboot_and_old_config_stays_val
             "v1.37.3"
         );
         assert_eq!(
-            pins.version_mismatch(&config, &image_with_all_versions()),
+            pins.kubernetes_version_mismatch(&config, &image_with_all_versions()),
             None
         );
     }
@@ -257,7 +257,7 @@ fn new_os_must_bundle_running_versions_unless_kubelet_can_move_to_the_api_server
         36
     );
     assert_eq!(
-        existing_pins(&worker).version_mismatch(&worker, &later()),
+        existing_pins(&worker).kubernetes_version_mismatch(&worker, &later()),
         None
     );
 }
@@ -277,7 +277,7 @@ fn embedded_kubernetes_must_match_the_image_and_registry_version_fit_kubelet_ske
         ("v1.27.0", REGISTRY, "v1.24.0", false),
         ("v1.26.0", REGISTRY, "v1.24.0", true),
     ] {
-        let mismatch = PinnedVersions::default().version_mismatch(
+        let mismatch = PinnedVersions::default().kubernetes_version_mismatch(
             &config("controlplane", configured, source),
             &image(kubelet, "v3.7.4"),
         );
@@ -298,7 +298,7 @@ fn old_kubelets_and_unmanaged_control_planes_block_a_kubernetes_upgrade() {
         node("new", None, false),
         node("theirs", Some(36), true),
     ];
-    let blockers = skew::upgrade_blockers(37, &nodes);
+    let blockers = skew::reasons_api_server_upgrade_is_blocked(37, &nodes);
     assert!(
         blockers.len() == 2
             && blockers[0].starts_with("node old runs kubelet v1.33")

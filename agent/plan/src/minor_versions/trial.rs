@@ -4,7 +4,7 @@ use super::VersionedComponent;
 use crate::desired::DesiredState;
 use crate::observed::{ObservedState, Probe};
 use crate::stages::Stage;
-use crate::trial_rules::TrialEvidence;
+use crate::trial_rules::TrialCheckResult;
 use crate::verdict::{ReconcilePlan, Verdict};
 
 /// Checks the health of the upgraded API server. A failure counts against the new version only once
@@ -13,7 +13,7 @@ pub fn upgraded_api_server_health(
     desired: &DesiredState,
     observed: &ObservedState,
     plan: &ReconcilePlan,
-) -> TrialEvidence {
+) -> TrialCheckResult {
     let kube = &observed.kube;
     let is_new = kube.api_server_minor.is_some()
         && kube.api_server_minor == desired.component_minor_version(VersionedComponent::ApiServer);
@@ -22,19 +22,19 @@ pub fn upgraded_api_server_health(
         .contains(&(Stage::ControlPlane, Verdict::Settled));
     let external = desired.etcd.elsewhere && desired.etcd.machines.is_empty();
     match &kube.api_server {
-        Probe::Seen(()) if is_new => TrialEvidence::Passing,
-        _ if !has_manifest => TrialEvidence::NoResponse(
+        Probe::Seen(()) if is_new => TrialCheckResult::Passing,
+        _ if !has_manifest => TrialCheckResult::NoResponse(
             "the API server restart is waiting for the maintenance lock".to_owned(),
         ),
         _ if !external && observed.etcd.members.seen().is_none() => {
-            TrialEvidence::NoResponse("etcd is not responding".to_owned())
+            TrialCheckResult::NoResponse("etcd is not responding".to_owned())
         }
-        Probe::Seen(()) => TrialEvidence::Failing(
+        Probe::Seen(()) => TrialCheckResult::Failing(
             "after the upgrade, the previous API server version is still responding".to_owned(),
         ),
         Probe::Absent => {
-            TrialEvidence::Failing("the upgraded API server is not listening".to_owned())
+            TrialCheckResult::Failing("the upgraded API server is not listening".to_owned())
         }
-        Probe::Unreadable(why) => TrialEvidence::Failing(why.clone()),
+        Probe::Unreadable(why) => TrialCheckResult::Failing(why.clone()),
     }
 }

@@ -3,22 +3,22 @@
 use std::cmp::Reverse;
 
 use super::record::{MirrorRecord, RecordedDisk};
-use super::superblock::{InspectedDisk, MdSuperblock};
+use super::superblock::{DiskWithSuperblocks, MdSuperblock};
 use crate::disks::Disk;
 use crate::layout::SystemVolume;
 
 /// The maximum number of reboots from an outdated disk into the current disk. Without a
 /// limit, firmware that ignores `BootNext` would reboot forever.
-pub const MAX_BOOT_REDIRECTS: u8 = 3;
+pub const MAX_REBOOTS_TO_UP_TO_DATE_DISK: u8 = 3;
 
 /// The disks from which to start each array: one, or two that are in sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AssemblyPlan {
+pub struct RaidAssemblyPlan {
     pub etcd: Vec<Disk>,
     pub state: Vec<Disk>,
 }
 
-impl AssemblyPlan {
+impl RaidAssemblyPlan {
     /// Returns the members of a volume's array.
     pub fn members(&self, volume: SystemVolume) -> &[Disk] {
         match volume {
@@ -41,7 +41,7 @@ impl AssemblyPlan {
 
 /// The reason why an array is not started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AssemblyRefusal {
+pub enum RaidAssemblyRefusal {
     #[error(
         "no attached disk has a complete copy of the {} volume: attach the mirror's other disk",
         .volume.name()
@@ -57,7 +57,7 @@ pub enum AssemblyRefusal {
     ConflictingEvidence { recorded: String, newer: String },
 }
 
-impl AssemblyRefusal {
+impl RaidAssemblyRefusal {
     /// Whether an operator can override the refusal by accepting the loss of the newer data.
     pub const fn can_be_overridden(&self) -> bool {
         matches!(self, Self::CurrentDiskMissing { .. })
@@ -65,25 +65,25 @@ impl AssemblyRefusal {
 }
 
 /// Whether the boot can continue without waiting for more disks to appear.
-pub fn has_all_expected_disks(disks: &[InspectedDisk], record: &MirrorRecord) -> bool {
+pub fn has_all_expected_disks(disks: &[DiskWithSuperblocks], record: &MirrorRecord) -> bool {
     let disks = disks.iter().map(|inspected| &inspected.disk);
     let own: Vec<&Disk> = disks.filter(|disk| record.mirror.owns(disk)).collect();
     if record.disks.is_empty() {
         return own.len() > 1;
     }
     let mut expected = record.disks.iter().filter(|disk| !disk.current.is_empty());
-    expected.all(|entry| own.iter().any(|disk| entry.describes(disk)))
+    expected.all(|entry| own.iter().any(|disk| entry.matches_disk(disk)))
 }
 
 /// Chooses the members of both arrays. If two disks are equally recent, the first in `disks` is
 /// preferred. `record` is empty if the firmware has lost it, and only the superblocks decide then.
 pub fn plan_assembly(
-    disks: &[InspectedDisk],
+    disks: &[DiskWithSuperblocks],
     record: &MirrorRecord,
-) -> Result<AssemblyPlan, AssemblyRefusal> {
+) -> Result<RaidAssemblyPlan, RaidAssemblyRefusal> {
     let state = choose_members(disks, record, SystemVolume::State, &[])?;
     let etcd = choose_members(disks, record, SystemVolume::Etcd, &state)?;
-    Ok(AssemblyPlan { etcd, state })
+    Ok(RaidAssemblyPlan { etcd, state })
 }
 
 /// A disk with a complete copy of a volume.
@@ -92,39 +92,45 @@ type VolumeCopy<'a> = (&'a Disk, &'a MdSuperblock);
 /// Chooses the members of one array. If both disks ran alone, a disk in `preferred` wins, so that
 /// the two volumes come from the same history.
 fn choose_members(
-    disks: &[InspectedDisk],
+    disks: &[DiskWithSuperblocks],
     record: &MirrorRecord,
     volume: SystemVolume,
     preferred: &[Disk],
-) -> Result<Vec<Disk>, AssemblyRefusal> {
+) -> Result<Vec<Disk>, RaidAssemblyRefusal> {
     let mut copies: Vec<VolumeCopy<'_>> = disks
         .iter()
         .filter_map(|one| Some((&one.disk, one.superblock(&record.mirror, volume)?)))
-        .filter(|(_, superblock)| superblock.is_complete())
+        .filter(|(_, superblock)| superblock.has_full_data_copy())
         .collect();
-    let diverged = copies.iter().all(|(_, superblock)| superblock.ran_alone());
+    let diverged = copies
+        .iter()
+        .all(|(_, superblock)| superblock.last_ran_degraded());
     copies.sort_by_key(|(disk, superblock)| {
         let is_preferred = diverged && preferred.contains(disk);
-        Reverse((is_preferred, superblock.events, superblock.ran_alone()))
+        Reverse((
+            is_preferred,
+            superblock.events,
+            superblock.last_ran_degraded(),
+        ))
     });
     let &(newest, _) = copies
         .first()
-        .ok_or(AssemblyRefusal::NoCompleteCopy { volume })?;
-    let recorded: Vec<_> = record.current_disks(volume).collect();
+        .ok_or(RaidAssemblyRefusal::NoCompleteCopy { volume })?;
+    let recorded: Vec<_> = record.up_to_date_disks(volume).collect();
     let is_trusted = |(disk, _): &&VolumeCopy<'_>| {
-        recorded.is_empty() || recorded.iter().any(|entry| entry.describes(disk))
+        recorded.is_empty() || recorded.iter().any(|entry| entry.matches_disk(disk))
     };
     let names = || {
         let names: Vec<_> = recorded.iter().map(ToString::to_string).collect();
         names.join(" and disk ")
     };
     let Some(&(source, superblock)) = copies.iter().find(is_trusted) else {
-        return Err(AssemblyRefusal::CurrentDiskMissing { current: names() });
+        return Err(RaidAssemblyRefusal::CurrentDiskMissing { current: names() });
     };
     let mut others = copies.iter();
     let partner = others.find(|(_, other)| superblock.is_in_sync_with(other));
-    if source != newest && partner.is_none() && !superblock.ran_alone() {
-        return Err(AssemblyRefusal::ConflictingEvidence {
+    if source != newest && partner.is_none() && !superblock.last_ran_degraded() {
+        return Err(RaidAssemblyRefusal::ConflictingEvidence {
             recorded: names(),
             newer: newest.path.clone(),
         });
@@ -136,7 +142,10 @@ fn choose_members(
 
 /// Returns the record to start from if the firmware has lost the real one. It lists the attached
 /// disks of the mirror without calling any of them current.
-pub fn record_from_attached_disks(disks: &[InspectedDisk], empty: &MirrorRecord) -> MirrorRecord {
+pub fn record_from_attached_disks(
+    disks: &[DiskWithSuperblocks],
+    empty: &MirrorRecord,
+) -> MirrorRecord {
     let disks = disks.iter().map(|inspected| &inspected.disk);
     let own = disks.filter(|disk| empty.mirror.owns(disk));
     MirrorRecord {
@@ -149,7 +158,7 @@ pub fn record_from_attached_disks(disks: &[InspectedDisk], empty: &MirrorRecord)
 
 /// Returns the record for an operator's decision to continue with `disk`. Other disks are
 /// forgotten, so that their data is never overwritten automatically.
-pub fn record_trusting_only(disk: &Disk, record: &MirrorRecord) -> MirrorRecord {
+pub fn record_with_only_this_disk(disk: &Disk, record: &MirrorRecord) -> MirrorRecord {
     MirrorRecord {
         mirror: record.mirror.clone(),
         disks: vec![RecordedDisk::new(disk, SystemVolume::ALL.into())],

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use super::esp_uuid;
 use super::record::{MirrorRecord, RecordedDisk};
 use super::selection::sector_size_mismatch;
-use super::status::{ArrayState, MemberState, MirrorDiskState, MirrorDiskStatus, ObservedArray};
-use super::superblock::InspectedDisk;
+use super::status::{
+    ArrayState, MirrorDiskState, MirrorDiskStatus, ObservedArray, RaidMemberState,
+};
+use super::superblock::DiskWithSuperblocks;
 use crate::disks::{Disk, DiskContents, matches_selector};
 use crate::layout::SystemVolume;
 
@@ -23,14 +25,14 @@ const NEW_DISK_DELAY: Duration = Duration::from_secs(120);
 
 /// The config's disk selectors, which decide whether an empty disk may become a system disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RebuildSelectors {
+pub struct RebuildDiskSelectors {
     /// The selectors of the two system disks.
     pub system: Vec<DiskSelector>,
     /// The selectors of the data volumes, whose disks are never used.
     pub volumes: Vec<DiskSelector>,
 }
 
-impl RebuildSelectors {
+impl RebuildDiskSelectors {
     /// Returns the config's selectors, or `None` if the config has no mirror.
     pub fn from_config(config: &MachineConfig) -> Option<Self> {
         let system = [
@@ -76,7 +78,7 @@ impl RebuildHistory {
 
     /// Records which disks are attached. Forgets the I/O errors of disks that are gone, because
     /// pulling a disk also causes errors.
-    pub fn record_attached_disks(&mut self, attached: &[InspectedDisk], uptime: Duration) {
+    pub fn record_attached_disks(&mut self, attached: &[DiskWithSuperblocks], uptime: Duration) {
         let keys: BTreeSet<_> = attached.iter().map(|one| Self::key(&one.disk)).collect();
         self.failed.retain(|key| keys.contains(key));
         self.attached_at.retain(|key, _| keys.contains(key));
@@ -86,7 +88,7 @@ impl RebuildHistory {
     }
 
     /// Returns the number of disks that were attached too recently to be erased automatically.
-    pub fn count_new_disks(&self, uptime: Duration) -> usize {
+    pub fn count_recently_attached_disks(&self, uptime: Duration) -> usize {
         let times = self.attached_at.values();
         times.filter(|at| uptime < **at + NEW_DISK_DELAY).count()
     }
@@ -110,12 +112,12 @@ impl RebuildHistory {
 pub struct MirrorObservation {
     pub record: MirrorRecord,
     pub arrays: Vec<ObservedArray>,
-    pub disks: Vec<InspectedDisk>,
+    pub disks: Vec<DiskWithSuperblocks>,
     /// The size that a disk needs for the mirror's partitions.
     pub required_bytes: u64,
     /// The time since the machine has booted.
     pub uptime: Duration,
-    pub selectors: RebuildSelectors,
+    pub selectors: RebuildDiskSelectors,
     pub history: RebuildHistory,
 }
 
@@ -133,17 +135,17 @@ pub struct RebuildPlan {
 }
 
 impl MirrorObservation {
-    fn member_state(&self, disk: &Disk, volume: SystemVolume) -> Option<MemberState> {
+    fn member_state(&self, disk: &Disk, volume: SystemVolume) -> Option<RaidMemberState> {
         let array = self.arrays.iter().find(|array| array.volume == volume)?;
         let mut members = array.members.iter();
         let member = members.find(|member| disk.has_partition_device(&member.partition))?;
-        Some(member.state).filter(|state| *state != MemberState::Detached)
+        Some(member.state).filter(|state| *state != RaidMemberState::Detached)
     }
 
     fn volumes_where(
         &self,
         disk: &Disk,
-        wanted: impl Fn(Option<MemberState>) -> bool,
+        wanted: impl Fn(Option<RaidMemberState>) -> bool,
     ) -> Vec<SystemVolume> {
         let volumes = SystemVolume::ALL.into_iter();
         volumes
@@ -152,12 +154,14 @@ impl MirrorObservation {
     }
 
     fn synced_volumes(&self, disk: &Disk) -> Vec<SystemVolume> {
-        self.volumes_where(disk, |state| state == Some(MemberState::InSync))
+        self.volumes_where(disk, |state| state == Some(RaidMemberState::InSync))
     }
 
     /// Returns the arrays in which the disk is neither in sync nor being rebuilt.
     fn lacking_volumes(&self, disk: &Disk) -> Vec<SystemVolume> {
-        self.volumes_where(disk, |state| state.is_none_or(|s| s == MemberState::Faulty))
+        self.volumes_where(disk, |state| {
+            state.is_none_or(|s| s == RaidMemberState::Faulty)
+        })
     }
 
     fn attached(&self) -> impl Iterator<Item = &Disk> {
@@ -181,7 +185,7 @@ impl MirrorObservation {
 
     /// Returns the disks on which the kernel has marked a member as faulty.
     pub fn disks_with_faulty_members(&self) -> Vec<Disk> {
-        let is_faulty = |state| state == Some(MemberState::Faulty);
+        let is_faulty = |state| state == Some(RaidMemberState::Faulty);
         let disks = self.attached();
         disks
             .filter(|disk| !self.volumes_where(disk, is_faulty).is_empty())
@@ -204,20 +208,22 @@ impl MirrorObservation {
 
     /// Whether a former member may have writes that the arrays lack. That is ruled out only if the
     /// disk left the arrays last, and has not run alone since.
-    fn has_diverged(&self, inspected: &InspectedDisk) -> bool {
+    fn has_diverged(&self, inspected: &DiskWithSuperblocks) -> bool {
         let disk = &inspected.disk;
         let mut others = self.attached().filter(|other| *other != disk);
         let is_clone = others.any(|other| esp_uuid(other) == esp_uuid(disk));
         let left_last = self.record.entry(disk).is_some() && !is_clone;
         self.lacking_volumes(disk).into_iter().any(|volume| {
             let superblock = inspected.superblock(&self.record.mirror, volume);
-            superblock.is_some_and(|own| own.is_complete() && (own.ran_alone() || !left_last))
+            superblock.is_some_and(|own| {
+                own.has_full_data_copy() && (own.last_ran_degraded() || !left_last)
+            })
         })
     }
 
-    fn disk_state(&self, inspected: &InspectedDisk) -> MirrorDiskState {
+    fn disk_state(&self, inspected: &DiskWithSuperblocks) -> MirrorDiskState {
         let disk = &inspected.disk;
-        let is_faulty = |state| state == Some(MemberState::Faulty);
+        let is_faulty = |state| state == Some(RaidMemberState::Faulty);
         if self.synced_volumes(disk).len() == SystemVolume::ALL.len() {
             MirrorDiskState::InSync
         } else if self.lacking_volumes(disk).is_empty() {
@@ -311,7 +317,7 @@ impl MirrorObservation {
 
     fn plan_rejoin(&self) -> Option<RebuildPlan> {
         let degraded = self.degraded_volumes();
-        let can_rejoin = |inspected: &&InspectedDisk| {
+        let can_rejoin = |inspected: &&DiskWithSuperblocks| {
             let lacking = self.lacking_volumes(&inspected.disk);
             self.disk_state(inspected) == MirrorDiskState::Outdated
                 && lacking.iter().all(|volume| degraded.contains(volume))
@@ -357,7 +363,7 @@ impl MirrorObservation {
         let is_attached = |entry: &RecordedDisk| {
             let has_serial = |disk: &Disk| disk.has_serial_or_wwn(&entry.serial);
             self.attached()
-                .any(|disk| entry.describes(disk) || has_serial(disk))
+                .any(|disk| entry.matches_disk(disk) || has_serial(disk))
         };
         let missing = self.record.disks.iter().filter(|entry| !is_attached(entry));
         let missing = missing.map(|entry| MirrorDiskStatus {

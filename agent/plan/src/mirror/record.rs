@@ -46,7 +46,7 @@ impl RecordedDisk {
     }
 
     /// Whether this entry describes `disk`.
-    pub fn describes(&self, disk: &Disk) -> bool {
+    pub fn matches_disk(&self, disk: &Disk) -> bool {
         self.esp == esp_uuid(disk)
     }
 }
@@ -78,11 +78,11 @@ impl MirrorRecord {
 
     /// Returns the record's entry for a disk.
     pub fn entry(&self, disk: &Disk) -> Option<&RecordedDisk> {
-        self.disks.iter().find(|entry| entry.describes(disk))
+        self.disks.iter().find(|entry| entry.matches_disk(disk))
     }
 
     /// Returns the disks that are current for a volume.
-    pub fn current_disks(&self, volume: SystemVolume) -> impl Iterator<Item = &RecordedDisk> {
+    pub fn up_to_date_disks(&self, volume: SystemVolume) -> impl Iterator<Item = &RecordedDisk> {
         let disks = self.disks.iter();
         disks.filter(move |entry| entry.current.contains(&volume))
     }

@@ -3,7 +3,7 @@
 use machine_config::DiskSelector;
 
 use crate::disks::{
-    Disk, DiskRefusal, choose_install_disk, matches_selector, refusal_with_disk_list,
+    Disk, DiskSelectionError, choose_install_disk, matches_selector, refusal_with_disk_list,
 };
 
 /// Returns the install disk and the disk that mirrors it. If both selectors match the same two
@@ -13,9 +13,9 @@ pub fn choose_mirrored_disks(
     disks: &[Disk],
     first: &DiskSelector,
     mirror: &DiskSelector,
-) -> Result<(Disk, Option<Disk>), DiskRefusal> {
+) -> Result<(Disk, Option<Disk>), DiskSelectionError> {
     let matching = |selector: &DiskSelector| -> Vec<&Disk> {
-        let is_default = |disk: &Disk| disk.contents.is_free() && !disk.usb;
+        let is_default = |disk: &Disk| disk.contents.is_empty_or_unfinished_install() && !disk.usb;
         let disks = disks.iter().filter(|disk| disk.unusable.is_none());
         disks
             .filter(|disk| matches_selector(selector, disk))
@@ -39,7 +39,7 @@ pub fn choose_second_disk(
     disks: &[Disk],
     first: &Disk,
     mirror: &DiskSelector,
-) -> Result<Option<Disk>, DiskRefusal> {
+) -> Result<Option<Disk>, DiskSelectionError> {
     let others = disks.iter().filter(|disk| disk.path != first.path);
     let others: Vec<Disk> = others.cloned().collect();
     if !others.iter().any(|disk| matches_selector(mirror, disk)) {
@@ -52,7 +52,7 @@ pub fn choose_second_disk(
         }
         return Ok(None);
     }
-    let second = choose_install_disk(&others, mirror).map_err(|refusal| DiskRefusal {
+    let second = choose_install_disk(&others, mirror).map_err(|refusal| DiskSelectionError {
         reason: format!("machine.install.mirror: {}", refusal.reason),
         ..refusal
     })?;

@@ -7,7 +7,7 @@ use crate::layout::SystemVolume;
 
 /// The state of one partition in a running array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MemberState {
+pub enum RaidMemberState {
     InSync,
     Rebuilding,
     /// The kernel stopped using the partition after an I/O error.
@@ -21,7 +21,7 @@ pub enum MemberState {
 pub struct ArrayMember {
     /// The partition's device path.
     pub partition: String,
-    pub state: MemberState,
+    pub state: RaidMemberState,
 }
 
 /// A RAID1 array as the kernel reports it.
@@ -62,15 +62,15 @@ impl ArrayState {
 
 impl ObservedArray {
     /// Returns the number of members that are in this state.
-    pub fn count(&self, state: MemberState) -> usize {
+    pub fn count(&self, state: RaidMemberState) -> usize {
         self.members.iter().filter(|m| m.state == state).count()
     }
 
     /// Derives the array's health from its members.
     pub fn state(&self) -> ArrayState {
-        match self.count(MemberState::InSync) {
+        match self.count(RaidMemberState::InSync) {
             0 => ArrayState::Failed,
-            1 if self.count(MemberState::Rebuilding) > 0 => ArrayState::Rebuilding,
+            1 if self.count(RaidMemberState::Rebuilding) > 0 => ArrayState::Rebuilding,
             1 => ArrayState::Degraded,
             _ if self.sync_percent.is_some() => ArrayState::Resyncing,
             _ => ArrayState::Healthy,
@@ -79,7 +79,7 @@ impl ObservedArray {
 
     /// Whether the array survives the loss of a disk.
     pub fn is_redundant(&self) -> bool {
-        self.count(MemberState::InSync) > 1
+        self.count(RaidMemberState::InSync) > 1
     }
 }
 
@@ -195,17 +195,20 @@ impl MirrorStatus {
     }
 
     /// Returns the disk that an operator has chosen as a replacement, or the reason for refusing it.
-    pub fn find_replacement(&self, id: &str) -> Result<&MirrorDiskStatus, ReplacementError> {
+    pub fn validate_replacement_disk(
+        &self,
+        id: &str,
+    ) -> Result<&MirrorDiskStatus, DiskReplacementError> {
         let id = id.trim();
         let has_id = |own: &String| !own.is_empty() && own.eq_ignore_ascii_case(id);
         let attached = self.disks.iter().filter(|disk| !disk.device.is_empty());
         let mut found = attached.filter(|disk| has_id(&disk.serial) || has_id(&disk.wwn));
         let id = id.to_owned();
         match (found.next(), found.next()) {
-            (None, _) => Err(ReplacementError::NotFound { id }),
-            (Some(_), Some(_)) => Err(ReplacementError::Ambiguous { id }),
+            (None, _) => Err(DiskReplacementError::NotFound { id }),
+            (Some(_), Some(_)) => Err(DiskReplacementError::Ambiguous { id }),
             (Some(disk), None) => match disk.replacement_refusal.clone() {
-                Some(why) => Err(ReplacementError::Refused { id, why }),
+                Some(why) => Err(DiskReplacementError::Refused { id, why }),
                 None => Ok(disk),
             },
         }
@@ -214,7 +217,7 @@ impl MirrorStatus {
 
 /// The reason why the mirror is not rebuilt onto the disk that an operator has chosen.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReplacementError {
+pub enum DiskReplacementError {
     #[error(
         "no attached disk has the serial number or WWN {id:?}: machinectl raid status lists the disks"
     )]

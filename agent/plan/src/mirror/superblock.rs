@@ -72,21 +72,21 @@ impl MdSuperblock {
     }
 
     /// Whether the member has a complete copy of the data, which may be outdated.
-    pub fn is_complete(&self) -> bool {
+    pub fn has_full_data_copy(&self) -> bool {
         self.own_role().is_some() && !self.rebuilding
     }
 
     /// Whether the member was last used without a second member, so that it may have writes that
     /// no other disk has.
-    pub fn ran_alone(&self) -> bool {
-        self.is_complete() && self.active_roles.len() == 1
+    pub fn last_ran_degraded(&self) -> bool {
+        self.has_full_data_copy() && self.active_roles.len() == 1
     }
 
     /// Whether both members were in the array when it was last used. A power cut between the two
     /// superblock writes leaves the event counters one apart.
     pub fn is_in_sync_with(&self, other: &Self) -> bool {
-        self.is_complete()
-            && other.is_complete()
+        self.has_full_data_copy()
+            && other.has_full_data_copy()
             && self.own_role() != other.own_role()
             && self.active_roles == other.active_roles
             && self.events.abs_diff(other.events) <= 1
@@ -108,12 +108,12 @@ fn checksum(bytes: &[u8]) -> u32 {
 
 /// A disk, with the superblocks that were found on its etcd and state partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InspectedDisk {
+pub struct DiskWithSuperblocks {
     pub disk: Disk,
     pub superblocks: BTreeMap<SystemVolume, MdSuperblock>,
 }
 
-impl InspectedDisk {
+impl DiskWithSuperblocks {
     /// Returns the disk's superblock for a volume, if it belongs to this mirror's array.
     pub fn superblock(&self, mirror: &MirrorId, volume: SystemVolume) -> Option<&MdSuperblock> {
         let found = self.superblocks.get(&volume)?;

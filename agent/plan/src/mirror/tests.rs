@@ -9,7 +9,7 @@ use machine_config::DiskSelector;
 
 use super::MirrorId;
 use super::record::{MirrorRecord, RecordedDisk};
-use super::superblock::{InspectedDisk, MdSuperblock};
+use super::superblock::{DiskWithSuperblocks, MdSuperblock};
 use crate::disks::{Disk, DiskContents, DiskPartition};
 use crate::layout::SystemVolume;
 
@@ -45,7 +45,7 @@ fn own_disk(serial: &str) -> Disk {
 }
 
 /// A disk of the mirror that is device `number` in both arrays. It last saw the devices `active`.
-fn member(serial: &str, number: u32, events: u64, active: &[u32]) -> InspectedDisk {
+fn member(serial: &str, number: u32, events: u64, active: &[u32]) -> DiskWithSuperblocks {
     let superblock = |volume| {
         let superblock = MdSuperblock {
             array_uuid: mirror_id().uuid(volume).replace('-', ""),
@@ -59,7 +59,7 @@ fn member(serial: &str, number: u32, events: u64, active: &[u32]) -> InspectedDi
         };
         (volume, superblock)
     };
-    InspectedDisk {
+    DiskWithSuperblocks {
         disk: own_disk(serial),
         superblocks: SystemVolume::ALL.map(superblock).into(),
     }

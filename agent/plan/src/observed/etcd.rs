@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::Probe;
 use crate::backup::ObservedBackups;
-use crate::etcd_health::MemberStatus;
+use crate::etcd_health::ReportedEtcdMemberStatus;
 use crate::maintenance_lock::ObservedLock;
 use crate::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
 
@@ -34,12 +34,13 @@ pub struct ObservedEtcd {
     pub quorum_recently_lost: bool,
     /// The alarms of removed members. etcd keeps such alarms, and rejects writes while any is
     /// active.
-    pub alarms_left: Vec<(MemberId, String)>,
+    #[serde(rename = "alarms_left")]
+    pub stale_alarms: Vec<(MemberId, String)>,
     /// The alarms of current members.
     pub alarms: Vec<(MemberId, String)>,
     /// The status reported by each member that responds.
     #[serde(rename = "etcd_told")]
-    pub told: BTreeMap<MemberId, MemberStatus>,
+    pub told: BTreeMap<MemberId, ReportedEtcdMemberStatus>,
     /// The members that this run of the agent defragmented recently.
     pub defragmented: BTreeSet<MemberId>,
     /// The write latency statistics of this machine's member, if its writes are too slow.

@@ -18,7 +18,7 @@ pub struct ObservedOperations {
     /// Whether an operation that takes the machine down is pending or is being requested.
     pub going_down: bool,
     /// The control plane static pods that have been stopped for the pending operation.
-    pub retire: ControlPlaneStopLevel,
+    pub retire: StoppedControlPlanePods,
     /// The most recent etcd operation, whether completed or not.
     #[serde(rename = "etcd_order")]
     pub etcd: Probe<EtcdOperation>,
@@ -63,7 +63,9 @@ pub struct PendingOperation {
 impl PendingOperation {
     /// Whether the drain has ended, because the pods are gone or the time is up.
     pub fn is_drained(&self) -> bool {
-        self.drain.as_ref().is_some_and(DrainProgress::is_over)
+        self.drain
+            .as_ref()
+            .is_some_and(DrainProgress::is_finished_or_timed_out)
     }
 }
 
@@ -84,7 +86,7 @@ pub struct DrainProgress {
 
 impl DrainProgress {
     /// Whether there is nothing left to wait for, or the time is up.
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished_or_timed_out(&self) -> bool {
         self.lasted >= self.deadline
     }
 }
@@ -106,7 +108,7 @@ pub enum EtcdRestoreProgress {
 /// the earlier variants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ControlPlaneStopLevel {
+pub enum StoppedControlPlanePods {
     /// No static pods are stopped.
     #[default]
     Nothing,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machine_config::ComponentKind;
 
-use crate::extra_settings::{ExtraSettingsHistory, WorkingExtraSettings};
+use crate::extra_settings::{ExtraSettingsHistory, LastGoodExtraSettings};
 use crate::minor_versions::PinnedVersions;
 
 /// The stored Kubernetes and etcd minor versions.
@@ -24,10 +24,10 @@ pub struct ObservedVersionPins {
 pub struct ObservedExtraSettings {
     pub history: ExtraSettingsHistory,
     /// The entry that the history gets for a component that works with the active config.
-    pub active: WorkingExtraSettings,
+    pub active: LastGoodExtraSettings,
     pub crash_loops: BTreeMap<ComponentKind, ComponentCrashLoop>,
     /// The progress that the previous reconcile pass left.
-    pub trials: SettingsTrials,
+    pub trials: ExtraSettingsTrialProgress,
     /// The time of the observation on a monotonic clock.
     pub now: Duration,
 }
@@ -44,7 +44,7 @@ pub struct ComponentCrashLoop {
 /// The progress of each component's trial of its extra settings. The progress is kept in memory, so
 /// the trials start again when the agent restarts.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct SettingsTrials {
+pub struct ExtraSettingsTrialProgress {
     pub uptimes: BTreeMap<ComponentKind, ComponentUptime>,
     /// The components whose settings were just replaced, but which still count as crash-looping
     /// because of earlier crashes.

@@ -1,12 +1,12 @@
 //! Tests the preflight checks for etcd disaster recovery and their messages.
 
 use super::*;
-use crate::etcd_health::{MemberStatus, ObservedMember};
+use crate::etcd_health::{ObservedMember, ReportedEtcdMemberStatus};
 use crate::membership::EtcdMember;
 
 /// Builds the preflight state of `cp1`. Each row is an etcd member's name and whether the member
 /// responds; `readable` is whether etcd serves reads.
-fn preflight(rows: &[(&str, bool)], readable: bool) -> RecoveryPreflight {
+fn preflight(rows: &[(&str, bool)], readable: bool) -> EtcdRecoveryContext {
     let member = |(index, (name, responds)): (usize, &(&str, bool))| ObservedMember {
         member: EtcdMember {
             id: MemberId(index as u64),
@@ -17,9 +17,9 @@ fn preflight(rows: &[(&str, bool)], readable: bool) -> RecoveryPreflight {
             applied: Probe::Absent,
         },
         told: if *responds {
-            Probe::Seen(MemberStatus {
+            Probe::Seen(ReportedEtcdMemberStatus {
                 raft_index: index as u64,
-                ..MemberStatus::default()
+                ..ReportedEtcdMemberStatus::default()
             })
         } else {
             Probe::Unreadable("silent".to_owned())
@@ -32,14 +32,14 @@ fn preflight(rows: &[(&str, bool)], readable: bool) -> RecoveryPreflight {
             observed.member.applied = Probe::Seen(status.raft_index);
         }
     }
-    RecoveryPreflight {
+    EtcdRecoveryContext {
         name: "cp1".to_owned(),
         peer_url: "https://cp1:2380".to_owned(),
         own_id: None,
         etcd: ObservedEtcdCluster {
             maintenance_lock: Probe::Absent,
             members,
-            alarms_left: Vec::new(),
+            stale_alarms: Vec::new(),
             read: if readable {
                 Probe::Seen(())
             } else {
@@ -84,7 +84,7 @@ fn recovery_is_refused_while_other_members_or_the_cluster_respond() {
             ),
         ),
     ] {
-        let refused = preflight(rows, readable).safety_refusal(&RecoverySource::Data);
+        let refused = preflight(rows, readable).reason_recovery_is_unsafe(&RecoverySource::Data);
         assert_eq!(
             refused.is_some(),
             expected.is_some(),
@@ -99,19 +99,23 @@ fn recovery_is_refused_while_other_members_or_the_cluster_respond() {
     let snapshot = RecoverySource::Snapshot {
         sha256: "aa".to_owned(),
     };
-    let refused = |rows| preflight(rows, true).safety_refusal(&snapshot).unwrap();
+    let refused = |rows| {
+        preflight(rows, true)
+            .reason_recovery_is_unsafe(&snapshot)
+            .unwrap()
+    };
     assert!(refused(&[("cp1", true)]).contains("repeat the command with --force"));
     let three = refused(&[("cp1", true), ("cp2", true), ("cp3", true)]);
     assert!(
         three.contains("shut down every other etcd member first") && !three.contains("--force")
     );
-    let alone = RecoveryPreflight {
+    let alone = EtcdRecoveryContext {
         endpoint_responds: true,
         ..preflight(&[], false)
     };
     assert!(
         alone
-            .safety_refusal(&RecoverySource::Data)
+            .reason_recovery_is_unsafe(&RecoverySource::Data)
             .unwrap()
             .contains("second cluster")
     );
@@ -120,26 +124,31 @@ fn recovery_is_refused_while_other_members_or_the_cluster_respond() {
 #[test]
 fn recovery_is_refused_without_source_data_or_during_bootstrap_else_lists_its_effects() {
     let lost = preflight(&[("cp1", true), ("cp2", false), ("cp3", false)], false);
-    assert_eq!(lost.hard_refusal(&RecoverySource::Data), None);
-    let wiped = RecoveryPreflight {
+    assert_eq!(
+        lost.reason_recovery_is_impossible(&RecoverySource::Data),
+        None
+    );
+    let wiped = EtcdRecoveryContext {
         data: Probe::Absent,
         ..lost.clone()
     };
     assert!(
         wiped
-            .hard_refusal(&RecoverySource::Data)
+            .reason_recovery_is_impossible(&RecoverySource::Data)
             .unwrap()
             .contains("no data on this machine")
     );
     let of = |operation: &str| RecoverySource::Aside {
         order: operation.to_owned(),
     };
-    let twice = RecoveryPreflight {
+    let twice = EtcdRecoveryContext {
         set_aside: vec!["leave-7".to_owned(), "recover-8".to_owned()],
         ..wiped.clone()
     };
-    assert_eq!(twice.hard_refusal(&of("leave-7")), None);
-    let unknown = twice.hard_refusal(&of("../leave-7")).unwrap();
+    assert_eq!(twice.reason_recovery_is_impossible(&of("leave-7")), None);
+    let unknown = twice
+        .reason_recovery_is_impossible(&of("../leave-7"))
+        .unwrap();
     assert!(
         unknown.contains("available: leave-7, recover-8"),
         "{unknown}"
@@ -152,16 +161,22 @@ fn recovery_is_refused_without_source_data_or_during_bootstrap_else_lists_its_ef
     );
     let serves = preflight(&[("cp1", true)], true);
     assert!(
-        serves.safety_refusal(&of("leave-7")).is_none()
-            && serves.safety_refusal(&RecoverySource::Data).is_some()
+        serves.reason_recovery_is_unsafe(&of("leave-7")).is_none()
+            && serves
+                .reason_recovery_is_unsafe(&RecoverySource::Data)
+                .is_some()
     );
     let joined = preflight(&[("cp1", true), ("cp2", true)], true);
-    assert!(joined.safety_refusal(&of("leave-7")).is_some());
-    let bootstrapping = RecoveryPreflight {
+    assert!(joined.reason_recovery_is_unsafe(&of("leave-7")).is_some());
+    let bootstrapping = EtcdRecoveryContext {
         bootstrapping: true,
         ..lost.clone()
     };
-    assert!(bootstrapping.hard_refusal(&RecoverySource::Data).is_some());
+    assert!(
+        bootstrapping
+            .reason_recovery_is_impossible(&RecoverySource::Data)
+            .is_some()
+    );
     let text = lost
         .describe_state_and_consequences(&RecoverySource::Data)
         .join("\n");
@@ -178,8 +193,8 @@ fn recovery_is_refused_without_source_data_or_during_bootstrap_else_lists_its_ef
 
 #[test]
 fn error_lists_undecryptable_secrets_and_how_to_fix_them() {
-    assert_eq!(undecryptable_refusal(&[], true), None);
-    let status = undecryptable_refusal(&["a/1", "a/2", "b/1", "b/2"], true).unwrap();
+    assert_eq!(undecryptable_secrets_message(&[], true), None);
+    let status = undecryptable_secrets_message(&["a/1", "a/2", "b/1", "b/2"], true).unwrap();
     for expected in [
         "a/1, a/2, b/1 and 1 more",
         "previousEncryptionKey",
@@ -187,7 +202,7 @@ fn error_lists_undecryptable_secrets_and_how_to_fix_them() {
     ] {
         assert!(status.contains(expected), "{status}");
     }
-    let foreign = undecryptable_refusal(&["a/1"], false).unwrap();
+    let foreign = undecryptable_secrets_message(&["a/1"], false).unwrap();
     assert!(
         foreign.contains("does not have: a/1. ") && foreign.contains("unencrypted"),
         "{foreign}"

@@ -4,7 +4,7 @@ use super::OsVersion;
 
 /// The machine state that determines whether the version in the inactive slot can be booted.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct BootPreflight {
+pub struct SlotBootContext {
     /// The version in the active slot.
     pub running: OsVersion,
     /// The version in the inactive slot.
@@ -53,7 +53,7 @@ pub enum BootRefusal {
     EmptySlot { running: OsVersion },
 }
 
-impl BootPreflight {
+impl SlotBootContext {
     /// Returns the first check that fails for `version`.
     pub fn check_can_boot_version(self, version: OsVersion) -> Result<(), BootRefusal> {
         let Self {
@@ -87,14 +87,14 @@ mod tests {
     #[test]
     fn booting_the_inactive_slot_needs_an_allowed_version_in_it_and_no_trial_or_staging() {
         let [version, running] = ["1.1.0", "1.2.0"].map(|text| text.parse().unwrap());
-        let idle = BootPreflight {
+        let idle = SlotBootContext {
             running,
             inactive: Some(version),
             min_version: version,
-            ..BootPreflight::default()
+            ..SlotBootContext::default()
         };
         assert_eq!(idle.check_can_boot_version(version), Ok(()));
-        let refusal = |change: &dyn Fn(&mut BootPreflight)| {
+        let refusal = |change: &dyn Fn(&mut SlotBootContext)| {
             let mut state = idle;
             change(&mut state);
             state.check_can_boot_version(version).unwrap_err()

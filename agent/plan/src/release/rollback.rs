@@ -13,12 +13,12 @@ pub struct OsSlots {
     /// The version that was last staged from a release file, if its manifest still exists.
     pub last_staged: Option<OsVersion>,
     /// The latest attempt to boot another version.
-    pub last_trial: Option<LastTrial>,
+    pub last_trial: Option<LastUpgradeTrial>,
 }
 
 /// The facts of a trial record that a rollback depends on.
 #[derive(Debug, Clone, Default)]
-pub struct LastTrial {
+pub struct LastUpgradeTrial {
     /// The version that ran before the trial.
     pub from: OsVersion,
     /// The version that was tried.
@@ -97,21 +97,21 @@ mod tests {
         format!("1.{minor}.0").parse().unwrap()
     }
 
-    fn trial(from: u32, to: u32) -> LastTrial {
-        LastTrial {
+    fn trial(from: u32, to: u32) -> LastUpgradeTrial {
+        LastUpgradeTrial {
             from: version(from),
             to: version(to),
-            ..LastTrial::default()
+            ..LastUpgradeTrial::default()
         }
     }
 
     #[test]
     fn only_the_version_that_ran_before_is_a_rollback_target() {
-        let rollback = LastTrial {
+        let rollback = LastUpgradeTrial {
             rollback: true,
             ..trial(2, 1)
         };
-        let failed = LastTrial {
+        let failed = LastUpgradeTrial {
             failure: Some("kubelet crashed".to_owned()),
             ..trial(1, 2)
         };

@@ -42,7 +42,7 @@ impl ArgsBuilder {
         let user_args = extra
             .iter()
             .map(|arg| (arg.name.clone(), arg.value.clone()));
-        if gates::ALL_ARGUMENTS_SORTED.applies_to(version) {
+        if gates::KUBEADM_SORTS_USER_ARGS.applies_to(version) {
             self.0.extend(user_args);
             // Sort by name only, because the order of a repeated argument matters: the first
             // service-account-issuer signs tokens.

@@ -1,6 +1,6 @@
 //! Renders the CA certificates and keys that a machine stores, and a worker's bootstrap kubeconfig.
 
-use machine_config::{CaPair, ClusterSecrets, MachineConfig, Role};
+use machine_config::{CaCertAndOptionalKey, ClusterSecrets, MachineConfig, Role};
 
 use super::kubeconfig::bootstrap_kubeconfig;
 use super::{PKI_DIR, kube_api_url_for_node};
@@ -99,6 +99,6 @@ fn etcd_machine_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
         .collect()
 }
 
-fn ca_certificate_file(name: &str, pair: &CaPair) -> RenderedFile {
+fn ca_certificate_file(name: &str, pair: &CaCertAndOptionalKey) -> RenderedFile {
     RenderedFile::world_readable(format!("{PKI_DIR}/{name}.crt"), pair.certificate.as_str())
 }

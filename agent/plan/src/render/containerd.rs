@@ -17,7 +17,7 @@ const CONFIG_PATH: &str = "/etc/containerd/config.toml";
 pub(crate) const REGISTRY_HOSTS_DIR: &str = "/etc/containerd/certs.d";
 
 /// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
-pub const HOSTS_MARKER: &str = "# Written by machined. Changes are overwritten.\n";
+pub const MANAGED_HOSTS_TOML_HEADER: &str = "# Written by machined. Changes are overwritten.\n";
 
 /// Renders the config for containerd 2.4, the environment file of its unit, and one `hosts.toml`
 /// for each registry that has settings.
@@ -62,7 +62,7 @@ pub fn containerd_files(
         }
         files.push(RenderedFile::world_readable(
             path,
-            format!("{HOSTS_MARKER}{text}"),
+            format!("{MANAGED_HOSTS_TOML_HEADER}{text}"),
         ));
     }
     files

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 use std::net::IpAddr;
 
-use machine_config::{ComponentSource, MachineConfig};
+use machine_config::{ComponentImageSource, MachineConfig};
 
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
@@ -24,7 +24,7 @@ const MAX_NAMESERVERS: usize = 3;
 /// that file only once, whereas it reloads an imported file when it changes.
 #[must_use]
 pub fn dns_forward_file(config: &MachineConfig, facts: &HostFacts) -> Option<RenderedFile> {
-    let embedded = *config.control_plane_image_source() == ComponentSource::Embedded;
+    let embedded = *config.control_plane_image_source() == ComponentImageSource::Embedded;
     if !(embedded && config.installs_coredns() && config.role().is_kubernetes_node()) {
         return None;
     }

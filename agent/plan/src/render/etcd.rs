@@ -2,7 +2,7 @@
 //! of a systemd unit.
 
 use machine_config::{
-    ComponentSource, Endpoint, EtcdRunAs, KubernetesVersion, MachineConfig, PathType,
+    ComponentImageSource, Endpoint, EtcdRunAs, KubernetesVersion, MachineConfig, PathType,
 };
 use serde::{Deserialize, Serialize};
 
@@ -100,18 +100,18 @@ fn etcd_component(
         EtcdRunAs::Pod => config.control_plane_image_source(),
         // A unit always runs the etcd from the OS image, even if other components come from a
         // registry.
-        EtcdRunAs::Unit => &ComponentSource::Embedded,
+        EtcdRunAs::Unit => &ComponentImageSource::Embedded,
     };
     // A Kubernetes upgrade must not restart etcd. An etcd from a registry therefore follows the
     // Kubernetes version in the config. The bundled etcd's arguments follow the kubelet's minor
     // version, which changes only with a reboot.
     let version = match source {
-        ComponentSource::Embedded => config
+        ComponentImageSource::Embedded => config
             .running_component_versions()
             .map_or(*config.effective_kubernetes_version(), |versions| {
                 versions.kubelet
             }),
-        ComponentSource::Registry(_) => config.configured_kubernetes_version(),
+        ComponentImageSource::Registry(_) => config.configured_kubernetes_version(),
     };
     let features = images::etcd_features(source, version);
     let ip = facts.node_ip;
@@ -203,7 +203,7 @@ fn etcd_component(
 
     StaticPodSpec {
         name: "etcd",
-        program: images::etcd_binary(config, source, version),
+        program: images::etcd_image_and_binary(config, source, version),
         args: args.finish_with_user_args(&extra, version),
         mounts,
         probes: probes(facts, features.livez, version),

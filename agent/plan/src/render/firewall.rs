@@ -178,7 +178,7 @@ fn virtual_ip_families(config: &MachineConfig) -> impl Iterator<Item = bool> {
 /// code that releases an address adds it to the set. Existing connections then continue, while new
 /// connections are dropped and retry until the next holder has the address.
 #[must_use]
-pub const fn releasing_vip_set_name(v4: bool) -> &'static str {
+pub const fn nft_set_name_for_draining_vips(v4: bool) -> &'static str {
     if v4 { "leaving" } else { "leaving6" }
 }
 
@@ -187,7 +187,7 @@ fn write_releasing_vip_set(text: &mut String, v4: bool) {
     let _infallible = write!(
         text,
         "    set {} {{\n        type {kind}\n        flags timeout\n    }}\n",
-        releasing_vip_set_name(v4)
+        nft_set_name_for_draining_vips(v4)
     );
 }
 
@@ -266,7 +266,7 @@ impl InputChainWriter<'_> {
             let ip = family_keyword(v4);
             self.rule(format!(
                 "{ip} daddr @{} tcp dport {API_SERVER_PORT} drop",
-                releasing_vip_set_name(v4)
+                nft_set_name_for_draining_vips(v4)
             ));
         }
         self.rule("iifname \"lo\" accept");
@@ -296,7 +296,7 @@ impl InputChainWriter<'_> {
             TrafficSource::Nodes,
             &format!("tcp dport {{ {kubelet}, {kube_proxy} }}"),
         );
-        if config.network_addon().needs_ports_between_nodes() {
+        if config.network_addon().may_use_host_ports_between_nodes() {
             self.comment("Traffic of a third-party pod network between nodes.");
             for matcher in CNI_TRAFFIC_MATCHES {
                 self.accept_from(TrafficSource::Nodes, matcher);

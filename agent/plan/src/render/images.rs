@@ -1,7 +1,8 @@
 //! Chooses the container image and binary for each component, and determines the etcd version.
 
 use machine_config::{
-    ComponentSource, EMBEDDED_CONTAINER_IMAGE_NAME, EtcdRunAs, KubernetesVersion, MachineConfig,
+    ComponentImageSource, EMBEDDED_CONTAINER_IMAGE_NAME, EtcdRunAs, KubernetesVersion,
+    MachineConfig,
 };
 
 use super::gates;
@@ -39,7 +40,7 @@ pub const DEFAULT_EMBEDDED_ETCD_MINOR: u16 = 7;
 /// Returns the directory of this Kubernetes version's binaries, or `None` if it is the image's
 /// newest version.
 #[must_use]
-pub(super) fn older_kubernetes_dir(
+pub(super) fn kubernetes_bin_dir_unless_newest(
     config: &MachineConfig,
     version: KubernetesVersion,
 ) -> Option<String> {
@@ -51,7 +52,7 @@ pub(super) fn older_kubernetes_dir(
 /// Returns the directory of the `etcd` and `etcdutl` binaries that this machine uses, or `None` if
 /// it uses the image's newest version.
 #[must_use]
-pub fn older_etcd_dir(config: &MachineConfig) -> Option<String> {
+pub fn etcd_bin_dir_unless_newest(config: &MachineConfig) -> Option<String> {
     let versions = config.running_component_versions()?;
     (versions.etcd != versions.newest_etcd).then(|| format!("/usr/lib/etcd/v3.{}", versions.etcd))
 }
@@ -60,14 +61,14 @@ pub fn older_etcd_dir(config: &MachineConfig) -> Option<String> {
 /// result is empty if the machine uses the newest etcd.
 #[must_use]
 pub fn etcd_path_env_line(config: &MachineConfig) -> String {
-    older_etcd_dir(config)
+    etcd_bin_dir_unless_newest(config)
         .map(|folder| format!("PATH={folder}\n"))
         .unwrap_or_default()
 }
 
 /// The container image and the binary that a component runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ContainerBinary {
+pub(super) struct ImageAndBinary {
     /// The container image reference.
     pub(super) image: String,
     /// The binary's name or path, which is the first word of the container's command.
@@ -81,55 +82,57 @@ pub(super) struct ContainerBinary {
 
 /// Returns the image and binary of a Kubernetes component, such as `kube-apiserver`.
 #[must_use]
-pub(super) fn component_binary(
+pub(super) fn component_image_and_binary(
     config: &MachineConfig,
     name: &str,
     version: KubernetesVersion,
-) -> ContainerBinary {
+) -> ImageAndBinary {
     match config.control_plane_image_source() {
-        ComponentSource::Embedded => {
-            let older = older_kubernetes_dir(config, version);
+        ComponentImageSource::Embedded => {
+            let older = kubernetes_bin_dir_unless_newest(config, version);
             embedded_binary(format!(
                 "{}/{name}",
                 older.as_deref().unwrap_or(EMBEDDED_KUBERNETES_BIN_DIR)
             ))
         }
-        ComponentSource::Registry(prefix) => registry_binary(
+        ComponentImageSource::Registry(prefix) => registry_binary(
             format!("{}/{name}:{version}", prefix.trim_end_matches('/')),
             name,
         ),
     }
 }
 
-/// Like [`component_binary`], for a pod that may run on any node. It uses the path that exists in
+/// Like [`component_image_and_binary`], for a pod that may run on any node. It uses the path that exists in
 /// every OS image, where kube-proxy has the same minor version as that node's kubelet.
 #[must_use]
-pub(super) fn binary_for_any_node(
+pub(super) fn image_and_binary_for_any_node(
     config: &MachineConfig,
     name: &str,
     version: KubernetesVersion,
-) -> ContainerBinary {
+) -> ImageAndBinary {
     match config.control_plane_image_source() {
-        ComponentSource::Embedded => {
+        ComponentImageSource::Embedded => {
             embedded_binary(format!("{EMBEDDED_KUBERNETES_BIN_DIR}/{name}"))
         }
-        ComponentSource::Registry(_) => component_binary(config, name, version),
+        ComponentImageSource::Registry(_) => component_image_and_binary(config, name, version),
     }
 }
 
 /// Returns the image and binary of etcd.
 #[must_use]
-pub(super) fn etcd_binary(
+pub(super) fn etcd_image_and_binary(
     config: &MachineConfig,
-    source: &ComponentSource,
+    source: &ComponentImageSource,
     version: KubernetesVersion,
-) -> ContainerBinary {
+) -> ImageAndBinary {
     match source {
-        ComponentSource::Embedded => embedded_binary(format!(
+        ComponentImageSource::Embedded => embedded_binary(format!(
             "{}/etcd",
-            older_etcd_dir(config).as_deref().unwrap_or("/usr/bin")
+            etcd_bin_dir_unless_newest(config)
+                .as_deref()
+                .unwrap_or("/usr/bin")
         )),
-        ComponentSource::Registry(prefix) => registry_binary(
+        ComponentImageSource::Registry(prefix) => registry_binary(
             format!(
                 "{}/etcd:{}",
                 prefix.trim_end_matches('/'),
@@ -159,7 +162,7 @@ pub(super) fn coredns_image(prefix: &str, version: KubernetesVersion) -> String 
 #[must_use]
 pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
     match (config.control_plane_image_source(), config.etcd_run_as()) {
-        (ComponentSource::Registry(_), EtcdRunAs::Pod) => {
+        (ComponentImageSource::Registry(_), EtcdRunAs::Pod) => {
             parse_tag_version(kubeadm_tags(config.configured_kubernetes_version()).1)
         }
         _ => (
@@ -188,15 +191,18 @@ pub(super) struct EtcdFeatures {
 /// Returns the features of the etcd that will run. They depend on that etcd and not on the
 /// Kubernetes version: the OS image's etcd supports more than kubeadm 1.20 would use.
 #[must_use]
-pub(super) fn etcd_features(source: &ComponentSource, version: KubernetesVersion) -> EtcdFeatures {
+pub(super) fn etcd_features(
+    source: &ComponentImageSource,
+    version: KubernetesVersion,
+) -> EtcdFeatures {
     match source {
-        ComponentSource::Embedded => EtcdFeatures {
+        ComponentImageSource::Embedded => EtcdFeatures {
             feature_gates: true,
             livez: true,
             corrupt_check: true,
             watch_progress: true,
         },
-        ComponentSource::Registry(_) => EtcdFeatures {
+        ComponentImageSource::Registry(_) => EtcdFeatures {
             feature_gates: parse_tag_version(kubeadm_tags(version).1) >= (3, 6),
             livez: gates::ETCD_LIVEZ.applies_to(version),
             corrupt_check: gates::ETCD_CORRUPT_CHECK.applies_to(version),
@@ -219,8 +225,8 @@ fn kubeadm_tags(version: KubernetesVersion) -> (u16, &'static str, &'static str)
     *row.unwrap_or(&KUBEADM_IMAGE_TAGS[0])
 }
 
-fn embedded_binary(path: String) -> ContainerBinary {
-    ContainerBinary {
+fn embedded_binary(path: String) -> ImageAndBinary {
+    ImageAndBinary {
         image: EMBEDDED_CONTAINER_IMAGE_NAME.to_owned(),
         path,
         pull_policy: "Never",
@@ -228,8 +234,8 @@ fn embedded_binary(path: String) -> ContainerBinary {
     }
 }
 
-fn registry_binary(image: String, name: &str) -> ContainerBinary {
-    ContainerBinary {
+fn registry_binary(image: String, name: &str) -> ImageAndBinary {
+    ImageAndBinary {
         image,
         path: name.to_owned(),
         pull_policy: "IfNotPresent",

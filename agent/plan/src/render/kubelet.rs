@@ -37,7 +37,7 @@ pub fn kubelet_files(
     secrets: Option<&ClusterSecrets>,
 ) -> Vec<RenderedFile> {
     let version = config.kubelet_version();
-    let mut configuration = shared_kubelet_config(config, version);
+    let mut configuration = cluster_wide_kubelet_config(config, version);
     if facts.resolv_conf_stub {
         configuration["resolvConf"] = RESOLV_CONF.into();
     }
@@ -76,7 +76,7 @@ pub fn kubelet_files(
         .into_iter()
         .map(|flag| escape(&flag))
         .collect::<Vec<_>>();
-    let older = super::images::older_kubernetes_dir(config, version);
+    let older = super::images::kubernetes_bin_dir_unless_newest(config, version);
     let older = older
         .map(|folder| format!("KUBELET_PROGRAMS={folder}\n"))
         .unwrap_or_default();
@@ -107,7 +107,10 @@ fn capacity_comments(config: &MachineConfig) -> String {
 
 /// Returns the KubeletConfiguration fields that are the same for every kubelet of this version in
 /// the cluster.
-pub(super) fn shared_kubelet_config(config: &MachineConfig, version: KubernetesVersion) -> Value {
+pub(super) fn cluster_wide_kubelet_config(
+    config: &MachineConfig,
+    version: KubernetesVersion,
+) -> Value {
     let mut configuration = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",

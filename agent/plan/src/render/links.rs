@@ -57,7 +57,7 @@ pub(super) fn virtual_interface_files(network: &NetworkSettings) -> Vec<Rendered
 
 /// Returns the `[Network]` settings that attach `interface` to the VLANs, bond, bridge or VRF on
 /// top of it.
-pub(super) fn upper_device_settings<'a>(
+pub(super) fn vlan_bond_bridge_vrf_settings<'a>(
     interface: &Interface,
     network: &'a NetworkSettings,
 ) -> Vec<(&'static str, &'a str)> {

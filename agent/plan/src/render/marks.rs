@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use machine_config::{
-    ComponentSource, KubernetesVersion, MachineConfig, Taint, TaintEffect, WORKER_ROLE_LABEL,
+    ComponentImageSource, KubernetesVersion, MachineConfig, Taint, TaintEffect, WORKER_ROLE_LABEL,
 };
 
 use super::gates;
@@ -115,7 +115,7 @@ const LEGACY_MASTER_ROLE: &str = "node-role.kubernetes.io/master";
 pub const WORKER_ROLE_ANNOTATION: &str = "machined/worker-role";
 /// The value of [`WORKER_ROLE_ANNOTATION`] that requests removal of the role label. It is not a
 /// valid label value, so it cannot be mistaken for one.
-pub const REMOVE_WORKER_ROLE: &str = "-";
+pub const REMOVE_WORKER_ROLE_SENTINEL: &str = "-";
 const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Returns the node's labels, annotations and taints: those that kubeadm sets for this role and
@@ -219,7 +219,7 @@ pub(super) fn registration_taints(config: &MachineConfig) -> Vec<Taint> {
     if config.role().is_control_plane()
         && config.allow_scheduling_on_control_planes()
         && config.installs_coredns()
-        && *config.control_plane_image_source() == ComponentSource::Embedded
+        && *config.control_plane_image_source() == ComponentImageSource::Embedded
         && config.network_addon().is_built_in()
     {
         taints.push(Taint {

@@ -42,7 +42,7 @@ use std::fmt::Display;
 pub use ca::{BOOTSTRAP_KUBECONFIG_PATH, ca_files};
 pub use cni::cni_config;
 pub(crate) use cni::with_chained_plugins;
-pub use containerd::HOSTS_MARKER;
+pub use containerd::MANAGED_HOSTS_TOML_HEADER;
 pub(crate) use containerd::REGISTRY_HOSTS_DIR;
 pub use containerd::containerd_files;
 pub use dns::dns_forward_file;
@@ -53,7 +53,7 @@ pub use etcd::{
     ETCD_CLIENT_PORT, ETCD_DATA_DIR, ETCD_ENV_FILE, EtcdStartMode, etcd_manifest_or_env_file,
     etcd_peer_url, remote_etcd_endpoints,
 };
-pub use firewall::{MACHINE_API_PORT, firewall_rules, releasing_vip_set_name};
+pub use firewall::{MACHINE_API_PORT, firewall_rules, nft_set_name_for_draining_vips};
 pub use haproxy::{LOAD_BALANCER_PORT, haproxy_files, kube_api_url_for_node};
 pub(crate) use hardware::{ISCSI_INITIATOR_FILE, UDEV_RULES_FILE};
 pub use hardware::{
@@ -63,8 +63,8 @@ pub use host::host_files;
 pub(crate) use host::host_files_with_network;
 pub(crate) use host::{MODULE_PARAMETERS_FILE, kernel_modules_to_load, sysctl_names};
 pub use images::{
-    DEFAULT_EMBEDDED_ETCD_MINOR, EMBEDDED_KUBERNETES_BIN_DIR, etcd_path_env_line, etcd_version,
-    older_etcd_dir,
+    DEFAULT_EMBEDDED_ETCD_MINOR, EMBEDDED_KUBERNETES_BIN_DIR, etcd_bin_dir_unless_newest,
+    etcd_path_env_line, etcd_version,
 };
 pub use keepalived::{READYZ_ENV_FILE, READYZ_RESULT_FILE, keepalived_files};
 pub use kubeconfig::{bootstrap_kubeconfig, client_cert_kubeconfig};
@@ -77,7 +77,7 @@ pub use leaves::{
 };
 pub use marks::{
     ConfigManagedKeys, DNS_NOT_READY_TAINT, MANAGED_KEYS_ANNOTATION, NodeMetadata, NodePatch,
-    REMOVE_WORKER_ROLE, WORKER_ROLE_ANNOTATION, desired_node_metadata,
+    REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION, desired_node_metadata,
 };
 pub use network::network_files;
 pub(crate) use objects::rfc3339;

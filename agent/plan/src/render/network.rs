@@ -86,7 +86,7 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
     // IP and the next hops of routing daemons.
     push_key_value(&mut text, "KeepConfiguration", "static");
     let (upper_devices, addresses) = (
-        links::upper_device_settings(interface, network),
+        links::vlan_bond_bridge_vrf_settings(interface, network),
         &interface.addresses,
     );
     if !interface.dhcp && addresses.is_empty() {

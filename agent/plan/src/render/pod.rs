@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::gates;
-use super::images::ContainerBinary;
+use super::images::ImageAndBinary;
 use super::yaml::to_yaml;
 use crate::files::{FileContent, RenderedFile};
 
@@ -98,7 +98,7 @@ pub(super) struct StaticPodSpec {
     /// The name of the pod, its container and its manifest file.
     pub(super) name: &'static str,
     /// The image and the binary that the container runs.
-    pub(super) program: ContainerBinary,
+    pub(super) program: ImageAndBinary,
     /// The binary's command-line arguments.
     pub(super) args: Vec<String>,
     /// The host paths to mount into the container.
@@ -145,7 +145,7 @@ impl StaticPodSpec {
                 .into();
         }
         let mut spec = json!({ "containers": [self.container(config)], "hostNetwork": true });
-        if gates::POD_PRIORITY.applies_to(version) {
+        if gates::STATIC_POD_NUMERIC_PRIORITY.applies_to(version) {
             spec["priority"] = SYSTEM_NODE_CRITICAL.into();
         }
         spec["priorityClassName"] = "system-node-critical".into();
@@ -245,7 +245,7 @@ impl Probes {
 /// Returns the host to probe for a bind address. Returns `None` for a wildcard address, which
 /// cannot be connected to, so that kubelet uses the pod's IP.
 #[must_use]
-pub(super) fn probe_host(bind: &str) -> Option<String> {
+pub(super) fn probe_host_for_bind_address(bind: &str) -> Option<String> {
     (!matches!(bind, "0.0.0.0" | "::")).then(|| bind.to_owned())
 }
 

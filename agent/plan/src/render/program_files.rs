@@ -25,7 +25,7 @@ fn files_directory(name: &str, component: &ComponentSettings) -> String {
 
 /// Returns the volume that mounts a component's extra files into its pod, or `None` if the
 /// component has no files.
-pub(super) fn files_volume(name: &str, component: &ComponentSettings) -> Option<HostVolume> {
+pub(super) fn extra_files_volume(name: &str, component: &ComponentSettings) -> Option<HostVolume> {
     (!component.files.is_empty()).then(|| HostVolume {
         name: "machined-files".to_owned(),
         host_path: files_directory(name, component),

@@ -8,7 +8,7 @@ use super::args::{ArgsBuilder, last_value};
 use super::etcd::{
     ETCD_CLIENT_PORT, EtcdStartMode, etcd_manifest_or_env_file, remote_etcd_endpoints,
 };
-use super::pod::{HostMounts, Probes, StaticPodSpec, probe_host};
+use super::pod::{HostMounts, Probes, StaticPodSpec, probe_host_for_bind_address};
 use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, egress, gates, images, join, program_files};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
@@ -173,12 +173,13 @@ fn api_server(
     );
     mounts.mount_at_same_path("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
     mounts.add_or_replace_volumes(&settings.extra_volumes);
-    mounts
-        .add_or_replace_volumes(program_files::files_volume("kube-apiserver", settings).as_slice());
+    mounts.add_or_replace_volumes(
+        program_files::extra_files_volume("kube-apiserver", settings).as_slice(),
+    );
     let endpoint = SocketAddr::new(facts.node_ip, API_SERVER_PORT).to_string();
     StaticPodSpec {
         name: "kube-apiserver",
-        program: images::component_binary(config, "kube-apiserver", version),
+        program: images::component_image_and_binary(config, "kube-apiserver", version),
         args: args.finish_with_user_args(&settings.extra_args, version),
         mounts,
         probes: Probes {
@@ -264,16 +265,16 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpe
     }
     mounts.add_or_replace_volumes(&settings.extra_volumes);
     mounts.add_or_replace_volumes(
-        program_files::files_volume("kube-controller-manager", settings).as_slice(),
+        program_files::extra_files_volume("kube-controller-manager", settings).as_slice(),
     );
     let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
     StaticPodSpec {
         name: "kube-controller-manager",
-        program: images::component_binary(config, "kube-controller-manager", version),
+        program: images::component_image_and_binary(config, "kube-controller-manager", version),
         args: args.finish_with_user_args(&settings.extra_args, version),
         mounts,
         probes: Probes {
-            host: probe_host(bind),
+            host: probe_host_for_bind_address(bind),
             port: CONTROLLER_MANAGER_PORT,
             scheme: "HTTPS",
             live: "/healthz",
@@ -312,8 +313,9 @@ fn scheduler(config: &MachineConfig) -> StaticPodSpec {
     let mut mounts = HostMounts::default();
     mounts.mount_at_same_path("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
     mounts.add_or_replace_volumes(&settings.extra_volumes);
-    mounts
-        .add_or_replace_volumes(program_files::files_volume("kube-scheduler", settings).as_slice());
+    mounts.add_or_replace_volumes(
+        program_files::extra_files_volume("kube-scheduler", settings).as_slice(),
+    );
     let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
     let (live, ready) = if gates::SCHEDULER_LIVEZ.applies_to(version) {
         ("/livez", Some("/readyz"))
@@ -322,11 +324,11 @@ fn scheduler(config: &MachineConfig) -> StaticPodSpec {
     };
     StaticPodSpec {
         name: "kube-scheduler",
-        program: images::component_binary(config, "kube-scheduler", version),
+        program: images::component_image_and_binary(config, "kube-scheduler", version),
         args: args.finish_with_user_args(&settings.extra_args, version),
         mounts,
         probes: Probes {
-            host: probe_host(bind),
+            host: probe_host_for_bind_address(bind),
             port: SCHEDULER_PORT,
             scheme: "HTTPS",
             live,

@@ -3,7 +3,7 @@
 use machine_config::MachineConfig;
 
 use crate::files::RenderedFile;
-use crate::mirror::rebuild::RebuildSelectors;
+use crate::mirror::rebuild::RebuildDiskSelectors;
 
 /// The file from which the mount unit reads the list of data volumes.
 pub const VOLUMES_FILE: &str = "/etc/machined/volumes.json";
@@ -24,7 +24,7 @@ pub const MIRROR_SELECTORS_FILE: &str = "/etc/machined-mirror/selectors.json";
 
 /// Renders the selectors for replacement disks, or returns `None` if the config has no mirror.
 pub(super) fn render_mirror_selectors_file(config: &MachineConfig) -> Option<RenderedFile> {
-    let text = serde_json::to_string_pretty(&RebuildSelectors::from_config(config)?).ok()?;
+    let text = serde_json::to_string_pretty(&RebuildDiskSelectors::from_config(config)?).ok()?;
     Some(RenderedFile::world_readable(
         MIRROR_SELECTORS_FILE,
         format!("{text}\n"),

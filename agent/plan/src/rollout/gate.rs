@@ -55,7 +55,7 @@ pub struct RolloutGate {
 
 /// The running totals for the objects that a gate has checked so far.
 #[derive(Debug, Default)]
-pub struct GateTally {
+pub struct GateObjectCounts {
     checked: usize,
     blocking: usize,
     first_reason: Option<String>,
@@ -78,7 +78,7 @@ impl RolloutGate {
     ///
     /// An object that lacks a tested field closes the gate, even in a filter or with `--none`.
     /// Otherwise a typo in the field name would open the gate.
-    pub fn tally_object(&self, object: &Value, tally: &mut GateTally) {
+    pub fn tally_object(&self, object: &Value, tally: &mut GateObjectCounts) {
         let test = |predicate: &Option<Predicate>| {
             predicate
                 .as_ref()
@@ -110,8 +110,8 @@ impl RolloutGate {
     }
 
     /// Returns the gate's state after all objects were counted.
-    pub fn state_from_tally(&self, tally: GateTally) -> GateState {
-        let GateTally {
+    pub fn state_from_tally(&self, tally: GateObjectCounts) -> GateState {
+        let GateObjectCounts {
             checked,
             blocking,
             first_reason,
@@ -142,11 +142,11 @@ impl RolloutGate {
     /// Returns an error message if the gate's test is a likely mistake that would leave the gate
     /// always open. New rollouts must reject such a gate. Parsing accepts it, because a stored
     /// rollout may contain it.
-    pub fn likely_mistake(&self) -> Option<String> {
+    pub fn describe_always_open_mistake(&self) -> Option<String> {
         self.test
             .iter()
             .chain(&self.filter)
-            .find_map(Predicate::likely_mistake)
+            .find_map(Predicate::describe_always_open_mistake)
     }
 }
 

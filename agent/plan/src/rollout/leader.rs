@@ -12,12 +12,12 @@ pub const LEADER_LEASE: Duration = Duration::from_secs(60);
 /// Tracks how long the rollout record has been unchanged, so that a control plane can detect a dead
 /// leader.
 #[derive(Debug, Clone, Default)]
-pub struct LeaderMonitor {
+pub struct LeaderLivenessTracker {
     revision: String,
     since: Duration,
 }
 
-impl LeaderMonitor {
+impl LeaderLivenessTracker {
     /// Notes the record's current `revision`, and returns whether it has been unchanged for a whole
     /// lease. `now` may come from any monotonic clock.
     pub fn should_take_over(&mut self, revision: &str, now: Duration) -> bool {

@@ -112,7 +112,7 @@ impl TargetMinorVersions {
         if let Some(release) = &self.release {
             return Some(format!(
                 "the release includes {}, but not {wanted}, which the requested upgrade needs",
-                release.alternatives_if_missing(step)?
+                release.describe_alternatives_if_not_bundled(step)?
             ));
         }
         let affected = reported.iter().filter(|(_, minors)| {
@@ -123,7 +123,10 @@ impl TargetMinorVersions {
         });
         let missing: Vec<_> = affected
             .filter_map(|(name, minors)| {
-                Some((*name, minors.bundled.alternatives_if_missing(step)?))
+                Some((
+                    *name,
+                    minors.bundled.describe_alternatives_if_not_bundled(step)?,
+                ))
             })
             .collect();
         let (_, bundled) = missing.first()?;

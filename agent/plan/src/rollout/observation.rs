@@ -40,7 +40,7 @@ pub struct RolloutObservation {
     /// The time since this leader's last pass whose result was written to the record.
     pub elapsed: Duration,
     /// The cluster's machines, if they were listed in this pass.
-    pub listing: Option<ClusterListing>,
+    pub listing: Option<MachineAndNodeList>,
     /// The outcomes of earlier requests, by machine name. They are collected before the machines
     /// are queried, so no report is older than an outcome.
     pub outcomes: BTreeMap<String, RequestOutcome>,
@@ -57,7 +57,7 @@ pub struct RolloutObservation {
 
 /// The list of a cluster's machines and nodes.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterListing {
+pub struct MachineAndNodeList {
     /// The machines that run the agent.
     pub machines: Vec<ListedMachine>,
     /// The nodes that do not run the agent, each with its kubelet version.
@@ -190,9 +190,9 @@ impl Rollout {
             } else {
                 &mut prepared
             };
-            let soon = entry.is_queued_and_available() && *remaining > 0;
+            let soon = entry.is_queued_and_not_absent() && *remaining > 0;
             *remaining -= usize::from(soon);
-            soon || !entry.is_worker() || entry.state.is_unavailable()
+            soon || !entry.is_worker() || entry.state.counts_against_max_unavailable()
         });
         let batches = rest.len().div_ceil(QUERY_BATCH_SIZE).max(1);
         selected.extend(

@@ -63,7 +63,7 @@ impl Default for RolloutSettings {
 
 impl RolloutSettings {
     /// Returns the longest time that one machine's drain can take with these settings.
-    pub fn longest_drain(&self) -> Duration {
+    pub fn max_drain_duration(&self) -> Duration {
         DrainLimits::from_seconds(
             self.drain_seconds,
             self.budget_seconds,

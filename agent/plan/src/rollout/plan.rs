@@ -100,7 +100,7 @@ impl RolloutPassPlan {
         // Include a machine that has just become reachable again, because it may start in this same
         // pass.
         let can_start = |entry: &MachineProgress| {
-            entry.is_queued_and_available()
+            entry.is_queued_and_not_absent()
                 || (entry.state.is_queued()
                     && matches!(observed.reports.get(&entry.name), Some(Ok(report)) if report.unhealthy_reason().is_none()))
         };
@@ -178,7 +178,7 @@ impl RolloutPassPlan {
 
     fn prepare_machines(&mut self, observed: &RolloutObservation) {
         let pending = self.rollout.machines.iter().filter(|entry| {
-            entry.is_queued_and_available()
+            entry.is_queued_and_not_absent()
                 && entry.state == MachineUpgradeState::Pending
                 && !observed.preparing.contains(&entry.name)
         });
@@ -217,7 +217,7 @@ impl RolloutPassPlan {
                 }
             },
         };
-        let unavailable: Vec<_> = self.rollout.unavailable_machines().collect();
+        let unavailable: Vec<_> = self.rollout.machines_being_upgraded().collect();
         match unavailable[..] {
             [] => status,
             [entry] if !entry.note.is_empty() => (
@@ -299,13 +299,16 @@ fn machines_ready_to_start(
     }
 
     // Control plane and etcd machines upgrade one at a time, and before any worker.
-    let alone = !next.is_worker() || critical.clone().any(|entry| entry.state.is_unavailable());
+    let alone = !next.is_worker()
+        || critical
+            .clone()
+            .any(|entry| entry.state.counts_against_max_unavailable());
     let free_slots = if alone {
         1
     } else {
         rollout.max_concurrent_workers()
     }
-    .saturating_sub(rollout.unavailable_machines().count());
+    .saturating_sub(rollout.machines_being_upgraded().count());
     let ready = |(_, entry): &(usize, &MachineProgress)| {
         matches!(entry.state, MachineUpgradeState::Prepared { .. })
             && unhealthy_reason(entry).is_none()
@@ -320,9 +323,9 @@ fn machines_ready_to_start(
         .collect();
     // Prepare all available machines before the first reboot, so that a machine that rejects the
     // release is found early.
-    let started = !rollout.proved.is_empty() || rollout.unavailable_machines().next().is_some();
+    let started = !rollout.proved.is_empty() || rollout.machines_being_upgraded().next().is_some();
     let pending = names_where(|entry| {
-        entry.is_queued_and_available() && entry.state == MachineUpgradeState::Pending
+        entry.is_queued_and_not_absent() && entry.state == MachineUpgradeState::Pending
     });
     if ready.is_empty() || !(started || pending.is_empty()) {
         return Err(match &observed.release_error {

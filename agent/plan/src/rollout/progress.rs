@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::observation::{MachineStatusReport, RequestOutcome};
-use super::record::{MachineProgress, MachineUpgradeState, TimeAndRetriesUsed};
+use super::record::{ElapsedTimeAndRetries, MachineProgress, MachineUpgradeState};
 use super::step::StepStatus;
 use super::{RolloutEffect, RolloutSettings, RolloutStep};
 use crate::minor_versions::MinorUpgrade;
@@ -66,7 +66,7 @@ pub(super) fn apply_request_outcome(
         }
         (MachineUpgradeState::Upgrading { accepted, .. }, RequestOutcome::Accepted) => {
             *accepted = true;
-            machine.spent = TimeAndRetriesUsed::default();
+            machine.spent = ElapsedTimeAndRetries::default();
         }
         (MachineUpgradeState::Upgrading { .. }, RequestOutcome::TransientFailure(why)) => {
             machine.set_note(why)
@@ -93,7 +93,7 @@ pub(super) fn on_unreachable(
     machine.absent = true;
     match machine.state {
         MachineUpgradeState::Pending | MachineUpgradeState::Prepared { .. } => {
-            machine.spent = TimeAndRetriesUsed::default();
+            machine.spent = ElapsedTimeAndRetries::default();
             machine.set_note(&why);
             None
         }
@@ -325,7 +325,8 @@ fn track_upgrading(
     };
     if let Some(operation) = action {
         let options = context.options;
-        let limit = options.longest_drain() + Duration::from_secs(options.timeout_seconds.into());
+        let limit =
+            options.max_drain_duration() + Duration::from_secs(options.timeout_seconds.into());
         machine.spent.draining_ms += context.elapsed_ms;
         machine.set_note(&report.busy_reason().unwrap_or_default());
         return if Duration::from_millis(machine.spent.draining_ms) > limit {

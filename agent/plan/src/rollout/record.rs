@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use machine_config::Role;
 use serde::{Deserialize, Serialize};
 
-use super::observation::{ClusterListing, ListedMachine};
+use super::observation::{ListedMachine, MachineAndNodeList};
 use super::{RolloutSettings, RolloutStep};
 use crate::release::OsVersion;
 
@@ -124,7 +124,7 @@ pub struct MachineProgress {
     /// version is ignored.
     pub(super) retried: bool,
     /// The time and attempts used so far in the current state.
-    pub(super) spent: TimeAndRetriesUsed,
+    pub(super) spent: ElapsedTimeAndRetries,
     /// The step that `state` refers to. 0 is the OS release; 1 is the first minor version upgrade.
     #[serde(default)]
     pub(super) step: usize,
@@ -170,7 +170,7 @@ pub enum MachineUpgradeState {
 /// leaders observed, so neither a power outage nor a wrong clock uses them up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct TimeAndRetriesUsed {
+pub(super) struct ElapsedTimeAndRetries {
     /// How long the machine has been draining.
     pub draining_ms: u64,
     /// How long the machine has been unhealthy or unreachable.
@@ -222,7 +222,7 @@ impl MachineUpgradeState {
     }
 
     /// Whether a machine in this state counts against the max unavailable limit.
-    pub const fn is_unavailable(&self) -> bool {
+    pub const fn counts_against_max_unavailable(&self) -> bool {
         matches!(self, Self::Upgrading { .. } | Self::Proving { .. })
     }
 
@@ -243,7 +243,7 @@ impl MachineProgress {
             note: String::new(),
             absent: false,
             retried: false,
-            spent: TimeAndRetriesUsed::default(),
+            spent: ElapsedTimeAndRetries::default(),
             step: 0,
         }
     }
@@ -253,7 +253,7 @@ impl MachineProgress {
     }
 
     /// Whether the machine has yet to start its upgrade and is available to do so.
-    pub(super) const fn is_queued_and_available(&self) -> bool {
+    pub(super) const fn is_queued_and_not_absent(&self) -> bool {
         self.state.is_queued() && !self.absent
     }
 
@@ -262,7 +262,7 @@ impl MachineProgress {
     }
 
     pub(super) fn enter_state(&mut self, state: MachineUpgradeState, note: &str) {
-        (self.state, self.spent) = (state, TimeAndRetriesUsed::default());
+        (self.state, self.spent) = (state, ElapsedTimeAndRetries::default());
         self.set_note(note);
     }
 }
@@ -288,21 +288,21 @@ impl Rollout {
     /// Whether the rollout still needs a leader, because it has not ended or a machine is still
     /// upgrading.
     pub fn needs_leader(&self) -> bool {
-        !self.phase.has_ended() || self.unavailable_machines().next().is_some()
+        !self.phase.has_ended() || self.machines_being_upgraded().next().is_some()
     }
 
     /// Returns the machines that are upgrading and so count against the max unavailable limit.
-    pub fn unavailable_machines(&self) -> impl Iterator<Item = &MachineProgress> {
+    pub fn machines_being_upgraded(&self) -> impl Iterator<Item = &MachineProgress> {
         self.machines
             .iter()
-            .filter(|entry| entry.state.is_unavailable())
+            .filter(|entry| entry.state.counts_against_max_unavailable())
     }
 
     /// Returns the machine that upgrades next. Returns `None` if no machine is left or the rollout
     /// has stopped or ended.
     pub fn next_machine(&self) -> Option<&MachineProgress> {
         let next = |entry: &&MachineProgress| {
-            entry.is_queued_and_available() || (entry.state.is_queued() && !entry.is_worker())
+            entry.is_queued_and_not_absent() || (entry.state.is_queued() && !entry.is_worker())
         };
         self.machines
             .iter()
@@ -326,7 +326,7 @@ impl Rollout {
 
     /// Adds machines that have joined the cluster and removes those that have left. A machine that
     /// is rebooting for this rollout is kept.
-    pub(super) fn sync_machine_list(&mut self, listing: &ClusterListing) {
+    pub(super) fn sync_machine_list(&mut self, listing: &MachineAndNodeList) {
         let same = |entry: &MachineProgress, listed: &ListedMachine| {
             entry.name == listed.name && entry.role == listed.role
         };

@@ -8,7 +8,7 @@ use super::record::{
     MAX_MACHINES, MachineUpgradeState, Rollout, RolloutPhase, summarize_names, truncate_note,
 };
 use super::{
-    ClusterListing, MachineStatusReport, RolloutSettings, RolloutStep, TargetMinorVersions,
+    MachineAndNodeList, MachineStatusReport, RolloutSettings, RolloutStep, TargetMinorVersions,
 };
 use crate::minor_versions::VersionedComponent;
 use crate::release::OsVersion;
@@ -44,9 +44,11 @@ pub type PreflightReply = Result<(MachineStatusReport, Vec<String>), String>;
 
 impl Rollout {
     /// Returns why a new rollout cannot replace this one yet, or `None` if it can.
-    pub fn replacement_blocker(&self) -> Option<String> {
-        let unavailable =
-            summarize_names(self.unavailable_machines().map(|entry| entry.name.as_str()));
+    pub fn reason_new_rollout_is_blocked(&self) -> Option<String> {
+        let unavailable = summarize_names(
+            self.machines_being_upgraded()
+                .map(|entry| entry.name.as_str()),
+        );
         match self.phase {
             RolloutPhase::Waiting | RolloutPhase::Aborted | RolloutPhase::Done
                 if unavailable.is_empty() =>
@@ -71,11 +73,11 @@ impl Rollout {
         request: RolloutRequest,
         leader: &str,
         previous: Option<&Self>,
-        listing: &ClusterListing,
+        listing: &MachineAndNodeList,
         replies: &BTreeMap<String, PreflightReply>,
     ) -> Result<Self, Vec<String>> {
         let mut refused = request.options.out_of_range_errors();
-        refused.extend(previous.and_then(Self::replacement_blocker));
+        refused.extend(previous.and_then(Self::reason_new_rollout_is_blocked));
         if listing.machines.len() > MAX_MACHINES {
             refused.push(format!(
                 "the cluster has {} machines, but a rollout supports at most {MAX_MACHINES}",
@@ -226,7 +228,7 @@ impl Rollout {
 /// Refuses the rollout if etcd has exactly two members, because neither can restart without losing
 /// quorum. The check applies only if every machine that could be a member has replied.
 fn check_two_etcd_members(
-    listing: &ClusterListing,
+    listing: &MachineAndNodeList,
     reported: &ReportedMinors<'_>,
 ) -> Option<String> {
     let mut members = Vec::new();

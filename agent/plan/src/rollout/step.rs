@@ -181,7 +181,7 @@ impl Rollout {
             }
             if self.opened >= self.steps.len()
                 || self.next_machine().is_some()
-                || self.unavailable_machines().next().is_some()
+                || self.machines_being_upgraded().next().is_some()
             {
                 return;
             }

@@ -443,7 +443,7 @@ fn pause_lets_upgrades_finish_and_abort_cancels_drains() {
     assert!(
         world
             .record
-            .replacement_blocker()
+            .reason_new_rollout_is_blocked()
             .unwrap()
             .contains("is paused")
     );
@@ -459,14 +459,14 @@ fn pause_lets_upgrades_finish_and_abort_cancels_drains() {
     assert!(
         world
             .record
-            .replacement_blocker()
+            .reason_new_rollout_is_blocked()
             .unwrap()
             .contains("still waiting for these machines to finish upgrading: w1")
     );
     world.run_for(20);
     assert_eq!(
         (
-            world.record.replacement_blocker(),
+            world.record.reason_new_rollout_is_blocked(),
             world.record.needs_leader()
         ),
         (None, false)

@@ -9,7 +9,7 @@ use crate::release::OsVersion;
 
 /// The feature name that an agent reports if it seals (authenticates) the rollout records that it
 /// writes.
-pub const SEALED_ROLLOUTS_FEATURE: &str = "sealed-rollouts";
+pub const AUTHENTICATED_ROLLOUT_RECORDS_FEATURE: &str = "sealed-rollouts";
 
 /// Whether a control plane may act on the record of a rollout in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

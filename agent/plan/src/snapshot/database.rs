@@ -34,7 +34,7 @@ const MAX_TREE_DEPTH: usize = 32;
 
 /// One write or deletion of a key in etcd's revision history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyChange<'a> {
+pub struct EtcdKeyChange<'a> {
     pub key: &'a [u8],
     /// The value's offset in the file and its length. `None` if the key was deleted.
     pub value_location: Option<(u64, usize)>,
@@ -42,7 +42,7 @@ pub struct KeyChange<'a> {
     pub value_prefix: &'a [u8],
 }
 
-/// How many leading bytes of each value a `KeyChange` includes.
+/// How many leading bytes of each value a `EtcdKeyChange` includes.
 const VALUE_PREFIX_LEN: usize = 64;
 
 struct Database<R> {
@@ -57,14 +57,14 @@ struct Database<R> {
 
 /// Calls `visit` for every key change in the database, oldest first. `read` returns the given
 /// number of bytes at an offset of the file.
-pub fn for_each_change(
+pub fn for_each_key_change(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
-    mut visit: impl FnMut(KeyChange<'_>),
+    mut visit: impl FnMut(EtcdKeyChange<'_>),
 ) -> Result<(), SnapshotError> {
     each_in_bucket(read, "key", &mut |offset, _, revision, value| {
         let deleted = revision.len() == TOMBSTONE_KEY_LEN;
         let (key, from, value) = parse_key_value(value)?;
-        visit(KeyChange {
+        visit(EtcdKeyChange {
             key,
             value_location: (!deleted).then_some((offset + from as u64, value.len())),
             value_prefix: &value[..value.len().min(VALUE_PREFIX_LEN)],
@@ -410,7 +410,7 @@ mod tests {
 
     fn read(file: &[u8]) -> Result<Vec<(String, Option<usize>)>, SnapshotError> {
         let mut all = Vec::new();
-        for_each_change(
+        for_each_key_change(
             |at, length| part(file, at, length),
             |change| {
                 if let Some((at, length)) = change.value_location {
@@ -457,7 +457,7 @@ mod tests {
         assert_eq!(read(&file).unwrap(), [("a".to_owned(), Some(3))]);
         let at = file.windows(3).position(|part| part == b"one").unwrap();
         let mut found = None;
-        for_each_change(
+        for_each_key_change(
             |at, length| part(&file, at, length),
             |change| found = change.value_location,
         )

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use super::SnapshotError;
-use super::database::for_each_change;
+use super::database::for_each_key_change;
 
 /// The prefix of every value that Kubernetes encrypted. The provider and key name follow it.
 const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
@@ -34,7 +34,7 @@ pub fn sample_encrypted_values(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<Vec<EncryptedValue>, SnapshotError> {
     let (mut found, mut sequence) = (BTreeMap::new(), 0_u64);
-    for_each_change(&mut read, |change| {
+    for_each_key_change(&mut read, |change| {
         sequence += 1;
         match change
             .value_location

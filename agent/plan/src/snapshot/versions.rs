@@ -3,7 +3,7 @@
 use std::io;
 
 use super::SnapshotError;
-use super::database::{for_each_change, read_etcd_cluster_version};
+use super::database::{for_each_key_change, read_etcd_cluster_version};
 use crate::minor_versions::parse_minor_version;
 
 /// The suffix of the etcd key of the `kubeadm-config` ConfigMap. The key's prefix is configurable,
@@ -27,7 +27,7 @@ pub fn read_snapshot_minor_versions(
 ) -> Result<SnapshotMinorVersions, SnapshotError> {
     let etcd = read_etcd_cluster_version(&mut read)?;
     let mut location = None;
-    for_each_change(&mut read, |change| {
+    for_each_key_change(&mut read, |change| {
         if change.key.ends_with(KUBEADM_CONFIG) {
             location = change.value_location;
         }

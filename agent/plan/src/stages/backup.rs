@@ -81,7 +81,7 @@ mod tests {
         let runs = ObservedBackups {
             backup_runs: LatestBackupRuns {
                 last: Some(BackupRun {
-                    began: 0,
+                    uptime_at_start: 0,
                     ended: None,
                 }),
                 end: None,

@@ -15,17 +15,18 @@ use super::etcd_address::{
 use super::etcd_bootstrap::plan_bootstrap;
 use super::etcd_dedicated::{no_etcd_peer_verdict, plan_external_etcd};
 use super::etcd_members::{find_member_by_id, promote_if_caught_up};
-use super::etcd_restart::stop_api_server_first;
+use super::etcd_restart::plan_api_server_stop_before_etcd_restart;
 use super::etcd_start::{
     RESTART_DELAYED_PREFIX, is_etcd_started, plan_etcd_start, plan_etcd_stop,
-    plan_start_with_existing_data, restart_blocked_verdict, started_file_if_up_to_date,
+    plan_start_with_existing_data, restart_blocked_verdict, running_etcd_config_if_up_to_date,
 };
 use super::{etcd_dedicated, etcd_operation, leadership, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::LockPurpose;
 use crate::membership::{
-    EtcdMember, EtcdMembershipRecord, addition_refusal, removal_refusal, restart_refusal,
+    EtcdMember, EtcdMembershipRecord, reason_not_to_add_voter, reason_not_to_remove_member,
+    reason_not_to_restart_member,
 };
 use crate::observed::Probe;
 use crate::verdict::Verdict;
@@ -68,9 +69,11 @@ pub(super) fn plan_local_etcd_member(ctx: &StageContext<'_>) -> Verdict {
         {
             Verdict::waiting(RESET_IN_PROGRESS)
         }
-        (Probe::Seen(()), stored) => {
-            stop_api_server_first(ctx, manifest, plan_existing_member(ctx, stored, manifest))
-        }
+        (Probe::Seen(()), stored) => plan_api_server_stop_before_etcd_restart(
+            ctx,
+            manifest,
+            plan_existing_member(ctx, stored, manifest),
+        ),
         (Probe::Absent, _) if observed.orders.is_leaving_cluster() => {
             Verdict::waiting(RESET_IN_PROGRESS)
         }
@@ -163,7 +166,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
             learner.display_name()
         ));
     }
-    match addition_refusal(members) {
+    match reason_not_to_add_voter(members) {
         Some(why) => Verdict::needs_operator(
             format!("cannot join etcd until more members respond: {why}"),
             "start the unreachable etcd members, or remove those that are permanently gone: machinectl etcd remove-member NAME",
@@ -188,7 +191,7 @@ fn remove_stale_member(members: &[EtcdMember], local: &EtcdMember, why: &str) ->
             "reboot this machine",
         );
     }
-    match removal_refusal(members, local.id) {
+    match reason_not_to_remove_member(members, local.id) {
         Some(why) => Verdict::needs_operator(
             format!("cannot remove this machine's former etcd member: {why}"),
             "start another etcd member, or restore an etcd snapshot",
@@ -239,7 +242,7 @@ fn plan_first_start(
                 let name = &ctx.desired.hostname;
                 let membership =
                     EtcdMembershipRecord::from_member_list(members, local.id, name, false)
-                        .with_added_in_boot(&observed.host.boot);
+                        .with_boot_id_when_added(&observed.host.boot);
                 Verdict::from_actions(vec![Action::KeepMembership { membership }])
             }
             Some(_) => match plan_etcd_start(ctx, manifest) {
@@ -299,7 +302,7 @@ fn plan_existing_member(
         }
         _ => None,
     };
-    let applied_file = started_file_if_up_to_date(ctx, manifest);
+    let applied_file = running_etcd_config_if_up_to_date(ctx, manifest);
     let restarts = applied_file.is_none() && is_etcd_started(ctx, manifest);
     let address_update = members
         .zip(local)
@@ -329,7 +332,7 @@ fn plan_existing_member(
         // never end.
         let refused = members
             .zip(local)
-            .and_then(|(all, local)| restart_refusal(all, local.id));
+            .and_then(|(all, local)| reason_not_to_restart_member(all, local.id));
         if refused.is_some() && local.is_some_and(|local| is_listed_at_wrong_address(ctx, local)) {
             return plan_start_with_existing_data(ctx);
         }
@@ -390,7 +393,7 @@ fn restart_under_lock(
     local: Option<&EtcdMember>,
     actions: Vec<Action>,
 ) -> Verdict {
-    match maintenance_lock::require_lock(
+    match maintenance_lock::plan_lock_acquire_or_renew(
         ctx,
         LockPurpose::RestartEtcd,
         None,
@@ -470,7 +473,7 @@ pub(super) fn plan_alarms_learners_and_leader(ctx: &StageContext<'_>) -> Verdict
         // The `etcd` stage has already reported on this machine's own member.
         _ => return Verdict::Settled,
     };
-    if let Some((id, alarm)) = observed.etcd.alarms_left.first().cloned() {
+    if let Some((id, alarm)) = observed.etcd.stale_alarms.first().cloned() {
         let why = "the member that raised the alarm has left etcd";
         return Verdict::from_actions(vec![Action::DisarmAlarm { id, alarm, why }]);
     }

@@ -10,7 +10,7 @@ use super::{etcd_start, maintenance_lock, pods};
 use crate::action::Action;
 use crate::etcd_operation::{EtcdOperation, EtcdOperationKind, RecoverySource};
 use crate::maintenance_lock::LockPurpose;
-use crate::membership::removal_refusal;
+use crate::membership::reason_not_to_remove_member;
 use crate::observed::{EtcdRestoreProgress, Probe};
 use crate::verdict::Verdict;
 
@@ -118,7 +118,7 @@ fn leave(ctx: &StageContext<'_>, operation: &EtcdOperation) -> Verdict {
         return set_data_aside(ctx, operation);
     };
     let wait_verdict = match (
-        removal_refusal(members, local.id),
+        reason_not_to_remove_member(members, local.id),
         require_lock_to_leave(ctx, operation),
     ) {
         (None, Ok(mut actions)) => {
@@ -157,7 +157,7 @@ fn require_lock_to_leave(
 ) -> Result<Vec<Action>, Verdict> {
     match ctx.observed.etcd.data {
         Probe::Absent => Ok(Vec::new()),
-        _ => maintenance_lock::require_lock(
+        _ => maintenance_lock::plan_lock_acquire_or_renew(
             ctx,
             LockPurpose::Leave,
             Some(&operation.id),

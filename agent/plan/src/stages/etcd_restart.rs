@@ -8,7 +8,9 @@
 use std::time::Duration;
 
 use super::context::StageContext;
-use super::etcd_start::{RESTART_DELAYED_PREFIX, is_etcd_started, started_file_if_up_to_date};
+use super::etcd_start::{
+    RESTART_DELAYED_PREFIX, is_etcd_started, running_etcd_config_if_up_to_date,
+};
 use super::{maintenance_lock, pods};
 use crate::action::Action;
 use crate::files::RenderedFile;
@@ -21,14 +23,14 @@ const API_SERVER_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Adjusts the verdict for a running etcd member so that the API server stops before etcd restarts.
 /// The `control-plane` stage starts the API server again.
-pub(super) fn stop_api_server_first(
+pub(super) fn plan_api_server_stop_before_etcd_restart(
     ctx: &StageContext<'_>,
     etcd: &RenderedFile,
     verdict: Verdict,
 ) -> Verdict {
     let restarts = !ctx.desired.etcd.is_unit
         && is_etcd_started(ctx, etcd)
-        && started_file_if_up_to_date(ctx, etcd).is_none();
+        && running_etcd_config_if_up_to_date(ctx, etcd).is_none();
     if !restarts || ctx.desired.api_server.is_none() || !is_redundant_voter(ctx) {
         return verdict;
     }

@@ -3,11 +3,11 @@
 
 use super::context::StageContext;
 use super::etcd_address::find_local_member_by_id_or_name;
-use super::maintenance_lock::require_lock;
+use super::maintenance_lock::plan_lock_acquire_or_renew;
 use crate::action::Action;
-use crate::etcd_health::{DEFRAG_THRESHOLD_PERCENT, MemberStatus, NOSPACE_ALARM};
+use crate::etcd_health::{DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ReportedEtcdMemberStatus};
 use crate::maintenance_lock::{DEFRAGMENT_OPERATION, LockPurpose};
-use crate::membership::{EtcdMember, downtime_refusal};
+use crate::membership::{EtcdMember, reason_not_to_stop_member};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
@@ -48,15 +48,19 @@ pub(super) fn plan_etcd_defragmentation(ctx: &StageContext<'_>) -> Verdict {
     }
 }
 
-fn member_status<'a>(ctx: &StageContext<'a>, member: &EtcdMember) -> Option<&'a MemberStatus> {
+fn member_status<'a>(
+    ctx: &StageContext<'a>,
+    member: &EtcdMember,
+) -> Option<&'a ReportedEtcdMemberStatus> {
     ctx.observed.etcd.told.get(&member.id)
 }
 
 // Recovers from a NOSPACE alarm. Nobody can acquire the maintenance lock while etcd rejects writes,
 // so the leader's machine defragments all members, one at a time.
 fn recover_from_nospace(ctx: &StageContext<'_>, members: &[EtcdMember]) -> Verdict {
-    let nearly_full =
-        |member: &&EtcdMember| member_status(ctx, member).is_some_and(MemberStatus::is_nearly_full);
+    let nearly_full = |member: &&EtcdMember| {
+        member_status(ctx, member).is_some_and(ReportedEtcdMemberStatus::is_db_file_near_quota)
+    };
     let mut next: Vec<_> = members.iter().filter(nearly_full).collect();
     next.sort_by_key(|member| member.leader);
     let recently_defragmented =
@@ -112,8 +116,11 @@ fn defragment_local_member(
     }
     // If the cluster cannot serve without this member, pause it only once the database is half
     // full, because a full database is worse.
-    let no_redundancy = members.len() == 1 || downtime_refusal(members, local.id).is_some();
-    if no_redundancy && !member_status(ctx, local).is_some_and(MemberStatus::is_at_least_half_full)
+    let no_redundancy =
+        members.len() == 1 || reason_not_to_stop_member(members, local.id).is_some();
+    if no_redundancy
+        && !member_status(ctx, local)
+            .is_some_and(ReportedEtcdMemberStatus::is_db_at_least_half_of_quota)
     {
         return Verdict::Settled;
     }
@@ -125,7 +132,7 @@ fn defragment_local_member(
         .file_systems
         .get(ETCD_DATA_DIR)
         .and_then(Probe::seen);
-    let fits = |status: &MemberStatus| {
+    let fits = |status: &ReportedEtcdMemberStatus| {
         free.is_some_and(|has_free_space| has_free_space.free_bytes / 2 >= status.db_bytes_in_use)
     };
     if !member_status(ctx, local).is_some_and(fits) {
@@ -135,7 +142,7 @@ fn defragment_local_member(
         return Verdict::Settled;
     };
     let blocked_message = "cannot defragment this machine's etcd member yet";
-    match require_lock(
+    match plan_lock_acquire_or_renew(
         ctx,
         LockPurpose::RestartEtcd,
         Some(DEFRAGMENT_OPERATION),

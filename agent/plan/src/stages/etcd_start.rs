@@ -7,7 +7,7 @@ use super::{pods, units};
 use crate::action::Action;
 use crate::desired::ETCD_UNIT;
 use crate::files::RenderedFile;
-use crate::membership::{EtcdMember, restart_refusal};
+use crate::membership::{EtcdMember, reason_not_to_restart_member};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
@@ -41,7 +41,7 @@ pub(super) fn is_etcd_started(ctx: &StageContext<'_>, manifest: &RenderedFile) -
 }
 
 /// Whether etcd was started with exactly this manifest or argument file.
-pub(super) fn is_started_with_file(ctx: &StageContext<'_>, file: &RenderedFile) -> bool {
+pub(super) fn was_etcd_started_with_file(ctx: &StageContext<'_>, file: &RenderedFile) -> bool {
     let unit = ctx.desired.etcd_unit_with_args(file);
     ctx.observed
         .has_file_with_digest_and_mode(&file.path, &file.digest(), file.mode)
@@ -50,12 +50,12 @@ pub(super) fn is_started_with_file(ctx: &StageContext<'_>, file: &RenderedFile) 
 
 /// Returns the file that etcd was started with, if that file is still acceptable and so no restart
 /// is needed.
-pub(super) fn started_file_if_up_to_date<'a>(
+pub(super) fn running_etcd_config_if_up_to_date<'a>(
     ctx: &'a StageContext<'_>,
     manifest: &'a RenderedFile,
 ) -> Option<&'a RenderedFile> {
     let mut candidates = ctx.desired.etcd.begun.iter().chain([manifest]);
-    candidates.find(|file| is_started_with_file(ctx, file))
+    candidates.find(|file| was_etcd_started_with_file(ctx, file))
 }
 
 /// Whether etcd runs with outdated settings and cannot restart yet, because the other members need
@@ -64,13 +64,14 @@ pub(super) fn is_restart_blocked_by_quorum(ctx: &StageContext<'_>) -> bool {
     let Some(manifest) = &ctx.desired.etcd.start else {
         return false;
     };
-    let restarts =
-        is_etcd_started(ctx, manifest) && started_file_if_up_to_date(ctx, manifest).is_none();
+    let restarts = is_etcd_started(ctx, manifest)
+        && running_etcd_config_if_up_to_date(ctx, manifest).is_none();
     let members = ctx.observed.etcd.members.seen();
     let local = members.and_then(|all| Some((all, find_local_member_by_id_or_name(ctx, all)?)));
     restarts
         && local.is_some_and(|(all, local)| {
-            restart_refusal(all, local.id).is_some() && !is_listed_at_wrong_address(ctx, local)
+            reason_not_to_restart_member(all, local.id).is_some()
+                && !is_listed_at_wrong_address(ctx, local)
         })
 }
 
@@ -100,7 +101,7 @@ pub(super) fn needs_start_or_restart(ctx: &StageContext<'_>) -> bool {
     let (observed, desired) = (ctx.observed, ctx.desired);
     let mut files = desired.etcd.begun.iter().chain(&desired.etcd.start);
     let is_current =
-        files.any(|file| is_etcd_started(ctx, file) && is_started_with_file(ctx, file));
+        files.any(|file| is_etcd_started(ctx, file) && was_etcd_started_with_file(ctx, file));
     observed.etcd.data == Probe::Seen(()) && desired.etcd.start.is_some() && !is_current
 }
 

@@ -24,7 +24,7 @@ pub(super) fn quorum_just_lost(ctx: &StageContext<'_>) -> bool {
 /// too, so the step disrupts nothing. One failed observation does not prove that etcd is down,
 /// though. The members may be electing a leader, and the pending change may be the one that broke
 /// another machine.
-pub(super) fn require_lock(
+pub(super) fn plan_lock_acquire_or_renew(
     ctx: &StageContext<'_>,
     purpose: LockPurpose,
     operation_id: Option<&str>,

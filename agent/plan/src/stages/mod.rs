@@ -95,7 +95,7 @@ const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 21] = [
     (
         Stage::Controllers,
         &[Stage::Api],
-        pods::plan_controller_manifests,
+        pods::plan_controller_manager_and_scheduler,
     ),
     // The Node object can be read and written some time before the API server reports ready.
     (Stage::Node, &[Stage::Kubelet], node::plan_node_metadata),
@@ -152,7 +152,10 @@ type RecordingStagePlanner = fn(&StageContext<'_>, &ReconcilePlan) -> Verdict;
 // These stages store in the ledger whether the other stages' work has succeeded. They read the other
 // verdicts instead of depending on those stages, because they must also record a failure.
 const RECORDING_STAGES: [(Stage, RecordingStagePlanner); 2] = [
-    (Stage::Settings, settings::plan_settings_record),
+    (
+        Stage::Settings,
+        settings::plan_extra_settings_history_update,
+    ),
     (Stage::Versions, versions::plan_version_pins),
 ];
 

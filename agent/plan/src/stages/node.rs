@@ -11,7 +11,7 @@ use crate::desired::DesiredState;
 use crate::files::RenderedFile;
 use crate::observed::{ObservedNode, ObservedState, Probe};
 use crate::render::{
-    self, ConfigManagedKeys, MANAGED_KEYS_ANNOTATION, NodePatch, REMOVE_WORKER_ROLE,
+    self, ConfigManagedKeys, MANAGED_KEYS_ANNOTATION, NodePatch, REMOVE_WORKER_ROLE_SENTINEL,
     WORKER_ROLE_ANNOTATION,
 };
 use crate::verdict::Verdict;
@@ -74,7 +74,7 @@ fn node_metadata_change(desired: &DesiredState, node: &ObservedNode) -> NodePatc
     let mut annotations = diff(&desired.node.annotations, &node.annotations, &previous_keys);
     // A node may not remove its own role label, so it asks a control plane to do that.
     if let Some(role @ None) = annotations.get_mut(WORKER_ROLE_ANNOTATION) {
-        *role = Some(REMOVE_WORKER_ROLE.to_owned());
+        *role = Some(REMOVE_WORKER_ROLE_SENTINEL.to_owned());
     }
     // A worker's kubelet sets its taints at registration, and a node may not change its own taints
     // later.

@@ -13,11 +13,9 @@ use super::{etcd_address, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::machine_operation::MachineOperation;
-use crate::maintenance_lock::{
-    DowntimeRefusal, check_downtime_allowed, purpose_unless_already_leaving,
-};
-use crate::membership::removal_refusal;
-use crate::observed::{ControlPlaneStopLevel, DrainProgress, PendingOperation, Probe};
+use crate::maintenance_lock::{DowntimeRefusal, check_downtime_allowed, lock_purpose_to_store};
+use crate::membership::reason_not_to_remove_member;
+use crate::observed::{DrainProgress, PendingOperation, Probe, StoppedControlPlanePods};
 use crate::verdict::Verdict;
 
 /// How long a forced operation is left to the API call that requested it, so that the response is
@@ -91,14 +89,15 @@ fn next_actions(ctx: &StageContext<'_>, open: &PendingOperation) -> Result<Vec<A
         pods,
         manifests: files.iter().map(|file| file.path.clone()).collect(),
     };
-    if desired.api_server.is_some() && ctx.observed.orders.retire < ControlPlaneStopLevel::ApiServer
+    if desired.api_server.is_some()
+        && ctx.observed.orders.retire < StoppedControlPlanePods::ApiServer
     {
         actions.push(stop(
-            ControlPlaneStopLevel::Controllers,
+            StoppedControlPlanePods::Controllers,
             &desired.controllers,
         ));
         actions.push(stop(
-            ControlPlaneStopLevel::ApiServer,
+            StoppedControlPlanePods::ApiServer,
             desired.api_server.as_slice(),
         ));
     } else {
@@ -141,8 +140,7 @@ fn check_safe_to_disrupt(
     }
     let (mut lock_purpose, mut refused) = (operation.verb.lock_purpose(), None);
     if let Some((members, own)) = maintenance_lock::etcd_members_and_local_member(ctx) {
-        lock_purpose =
-            purpose_unless_already_leaving(lock_purpose, own.id, etcd.maintenance_lock.seen());
+        lock_purpose = lock_purpose_to_store(lock_purpose, own.id, etcd.maintenance_lock.seen());
         refused = if operation.verb.leaves_etcd_cluster() {
             // A member that matches only by name may belong to another machine.
             if etcd.data != Probe::Absent && leave_etcd_action(ctx, operation).is_none() {
@@ -151,7 +149,7 @@ fn check_safe_to_disrupt(
                     own.display_name()
                 ))
             } else {
-                removal_refusal(members, own.id)
+                reason_not_to_remove_member(members, own.id)
             }
         } else if etcd.data == Probe::Absent && !own.is_responding() {
             // The local member is already down.
@@ -164,7 +162,7 @@ fn check_safe_to_disrupt(
     }
     let lock_actions = match refused {
         Some(why) => Err(Verdict::waiting(why)),
-        None => maintenance_lock::require_lock(
+        None => maintenance_lock::plan_lock_acquire_or_renew(
             ctx,
             lock_purpose,
             Some(&operation.id),

@@ -44,14 +44,18 @@ pub(super) fn plan_api_server_manifest(ctx: &StageContext<'_>) -> Verdict {
         return Verdict::from_actions(writes);
     }
     let blocked_message = "cannot restart the API server with its new settings yet";
-    match maintenance_lock::require_lock(ctx, LockPurpose::RestartApiServer, None, blocked_message)
-    {
+    match maintenance_lock::plan_lock_acquire_or_renew(
+        ctx,
+        LockPurpose::RestartApiServer,
+        None,
+        blocked_message,
+    ) {
         Ok(lock_actions) => Verdict::from_actions([lock_actions, writes].concat()),
         Err(verdict) => verdict,
     }
 }
 
-pub(super) fn plan_controller_manifests(ctx: &StageContext<'_>) -> Verdict {
+pub(super) fn plan_controller_manager_and_scheduler(ctx: &StageContext<'_>) -> Verdict {
     if is_stopping_for_operation(ctx) {
         return Verdict::waiting(GOING_DOWN_MESSAGE);
     }

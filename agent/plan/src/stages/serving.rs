@@ -8,7 +8,7 @@ use machine_config::WORKER_ROLE_LABEL;
 use super::context::StageContext;
 use crate::action::Action;
 use crate::observed::{ObservedPeerNode, Probe};
-use crate::render::{NodePatch, REMOVE_WORKER_ROLE};
+use crate::render::{NodePatch, REMOVE_WORKER_ROLE_SENTINEL};
 use crate::serving::CsrValidationContext;
 use crate::verdict::Verdict;
 
@@ -45,7 +45,7 @@ pub(super) fn plan_csr_approvals_and_role_labels(ctx: &StageContext<'_>) -> Verd
 fn role_label_actions(peers: &[ObservedPeerNode]) -> impl Iterator<Item = Action> {
     let requested = |peer: &ObservedPeerNode| {
         let requested = peer.asks_role.clone().filter(|_| !peer.control_plane)?;
-        let value = Some(requested).filter(|value| value != REMOVE_WORKER_ROLE);
+        let value = Some(requested).filter(|value| value != REMOVE_WORKER_ROLE_SENTINEL);
         Some(Action::MarkNode {
             name: peer.name.clone(),
             change: NodePatch {

@@ -6,15 +6,18 @@ use machine_config::ComponentKind;
 use super::context::StageContext;
 use super::stage::Stage;
 use crate::action::Action;
-use crate::extra_settings::{CrashingExtraSettings, ExtraSettingsHistory, WorkingExtraSettings};
+use crate::extra_settings::{CrashingExtraSettings, ExtraSettingsHistory, LastGoodExtraSettings};
 use crate::observed::{
-    ComponentCrashLoop, ComponentUptime, ObservedExtraSettings, ObservedState, Probe,
-    SettingsTrials,
+    ComponentCrashLoop, ComponentUptime, ExtraSettingsTrialProgress, ObservedExtraSettings,
+    ObservedState, Probe,
 };
-use crate::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
+use crate::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 use crate::verdict::{ReconcilePlan, Verdict};
 
-pub(super) fn plan_settings_record(ctx: &StageContext<'_>, plan: &ReconcilePlan) -> Verdict {
+pub(super) fn plan_extra_settings_history_update(
+    ctx: &StageContext<'_>,
+    plan: &ReconcilePlan,
+) -> Verdict {
     let Some(settings) = &ctx.observed.extra_settings else {
         return Verdict::Settled;
     };
@@ -31,7 +34,7 @@ pub fn advance_settings_trials(
     settings: &ObservedExtraSettings,
     observed: &ObservedState,
     plan: &ReconcilePlan,
-) -> (ExtraSettingsHistory, SettingsTrials) {
+) -> (ExtraSettingsHistory, ExtraSettingsTrialProgress) {
     let (mut history, mut trials) = (settings.history.clone(), settings.trials.clone());
     let generation = settings.active.generation;
     for component in ComponentKind::ALL {
@@ -60,7 +63,7 @@ pub fn advance_settings_trials(
             });
         trials.uptimes.insert(component, uptime);
         let result = TrialTimeouts::COMPONENT_SETTINGS_TIMEOUTS.result_if_decided(
-            &TrialEvidence::Passing,
+            &TrialCheckResult::Passing,
             settings.now.saturating_sub(uptime.since),
         );
         if result == Some(TrialResult::Healthy) {
@@ -75,7 +78,7 @@ pub fn advance_settings_trials(
 fn revert_settings(
     history: &mut ExtraSettingsHistory,
     component: ComponentKind,
-    active: &WorkingExtraSettings,
+    active: &LastGoodExtraSettings,
     crash_loop: &ComponentCrashLoop,
 ) -> bool {
     let name = component.binary_name();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::HealthSnapshot;
-use crate::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
+use crate::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 
 /// The name of the health check for the agent's gRPC port in [`HealthSnapshot::healthy`].
 pub const MACHINE_API_CHECK_NAME: &str = "machine API";
@@ -66,12 +66,12 @@ impl TrialHealthCheck {
         let evidence = self.evidence(sample);
         self.restarts.extend(sample.restarts.clone());
         let since = match &evidence {
-            TrialEvidence::Passing => *self.healthy_since.get_or_insert(now),
-            TrialEvidence::Failing(_) => {
+            TrialCheckResult::Passing => *self.healthy_since.get_or_insert(now),
+            TrialCheckResult::Failing(_) => {
                 self.healthy_since = None;
                 self.last_excused
             }
-            TrialEvidence::NoResponse(_) => {
+            TrialCheckResult::NoResponse(_) => {
                 (self.healthy_since, self.last_excused) = (None, now);
                 Duration::ZERO
             }
@@ -82,13 +82,13 @@ impl TrialHealthCheck {
             evidence,
         ) {
             (Some(verdict), _) => TrialProgress::Done(verdict),
-            (None, TrialEvidence::Failing(reason) | TrialEvidence::NoResponse(reason)) => {
+            (None, TrialCheckResult::Failing(reason) | TrialCheckResult::NoResponse(reason)) => {
                 TrialProgress::Waiting(reason)
             }
-            (None, TrialEvidence::Passing) => {
+            (None, TrialCheckResult::Passing) => {
                 let window = self
                     .timeouts
-                    .time_until_decision(&TrialEvidence::Passing, Duration::ZERO)
+                    .time_until_decision(&TrialCheckResult::Passing, Duration::ZERO)
                     .as_secs();
                 TrialProgress::Waiting(format!(
                     "the machine is healthy and must stay healthy for {window} s"
@@ -97,28 +97,28 @@ impl TrialHealthCheck {
         }
     }
 
-    fn evidence(&self, sample: &HealthSample) -> TrialEvidence {
+    fn evidence(&self, sample: &HealthSample) -> TrialCheckResult {
         let unhealthy = self.unhealthy_components(&sample.snapshot);
         let units_run = self.before.units.is_subset(&sample.snapshot.units);
         let only_needs_etcd = |name: &&str| [ETCD_CHECK_NAME, API_SERVER_CHECK_NAME].contains(name);
         match sample.snapshot.find_health_regression(&self.before) {
             evidence if !units_run => evidence,
             _ if unhealthy.contains(MACHINE_API_CHECK_NAME) => {
-                TrialEvidence::Failing("the machine API is not responding".to_owned())
+                TrialCheckResult::Failing("the machine API is not responding".to_owned())
             }
-            no_response @ TrialEvidence::NoResponse(_) => no_response,
+            no_response @ TrialCheckResult::NoResponse(_) => no_response,
             _ if sample.etcd_lacks_quorum
                 && !unhealthy.is_empty()
                 && unhealthy.iter().all(only_needs_etcd) =>
             {
-                TrialEvidence::NoResponse("etcd has no quorum".to_owned())
+                TrialCheckResult::NoResponse("etcd has no quorum".to_owned())
             }
             servers => self
                 .failure_of_units(sample, &unhealthy)
-                .map(TrialEvidence::Failing)
+                .map(TrialCheckResult::Failing)
                 .unwrap_or_else(|| match (servers, unhealthy.first()) {
-                    (TrialEvidence::Passing, Some(name)) => {
-                        TrialEvidence::Failing(format!("{name} is failing its health check"))
+                    (TrialCheckResult::Passing, Some(name)) => {
+                        TrialCheckResult::Failing(format!("{name} is failing its health check"))
                     }
                     (servers, _) => servers,
                 }),

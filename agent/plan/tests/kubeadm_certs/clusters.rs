@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use machine_config::{
-    CaPair, ClusterSecrets, EncryptionKeys, MachineConfig, ServiceAccountKeyPair,
+    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, MachineConfig, ServiceAccountKeyPair,
 };
 use machine_pki::{CaKind, CertificateAuthority, Secret, ServiceAccountKey};
 use machine_plan::facts::HostFacts;
@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     pub(crate) fn secrets(&self) -> ClusterSecrets {
-        let pair = |kind| CaPair {
+        let pair = |kind| CaCertAndOptionalKey {
             certificate: self.cas[&kind].certificate_pem().to_owned(),
             key: Some(self.cas[&kind].key_pem().clone()),
         };

@@ -356,7 +356,7 @@ impl World {
                     let own = self.cluster.at(peer_url).expect("just added").member.id;
                     let boot = self.machines[at].boot.to_string();
                     let joined = EtcdMembershipRecord::from_member_list(&members, own, name, false)
-                        .with_added_in_boot(&boot);
+                        .with_boot_id_when_added(&boot);
                     self.machines[at].membership = Some(joined);
                 }
                 true

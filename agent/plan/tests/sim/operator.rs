@@ -6,7 +6,9 @@ use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
 use machine_plan::maintenance_lock::{
     self, LockPurpose, LockStatus, MaintenanceLock, check_downtime_allowed,
 };
-use machine_plan::membership::{EtcdMember, MemberId, data_discard_refusal, removal_refusal};
+use machine_plan::membership::{
+    EtcdMember, MemberId, reason_not_to_discard_member_data, reason_not_to_remove_member,
+};
 use machine_plan::observed::Probe;
 
 use crate::faults::Lost;
@@ -53,8 +55,12 @@ impl World {
             .maintenance_lock
             .as_ref()
             .map(|seen| &seen.maintenance_lock);
-        let leaves = maintenance_lock::removal_refusal_during_leave(&members, id, maintenance_lock)
-            .is_some();
+        let leaves = maintenance_lock::reason_not_to_remove_while_another_leaves(
+            &members,
+            id,
+            maintenance_lock,
+        )
+        .is_some();
         // The lock is overridden by force if no machine has the leave operation any more, because
         // it was lost with the ledger.
         let pending = self
@@ -69,11 +75,12 @@ impl World {
             votes && m.membership.as_ref().is_some_and(|joined| !joined.voter)
         };
         let unaware_voter = self.machines.iter().any(unaware_voter);
-        let loses_quorum = removal_refusal(&self.mark_dataless_unreachable(&members), id).is_some();
+        let loses_quorum =
+            reason_not_to_remove_member(&self.mark_dataless_unreachable(&members), id).is_some();
         let refused = leaves
             || loses_quorum
             || member.is_responding() && (!force || discards || unaware_voter || pending);
-        if removal_refusal(&members, id).is_some() || refused {
+        if reason_not_to_remove_member(&members, id).is_some() || refused {
             return;
         }
         self.log(|| format!("    the operator removes member {id}"));
@@ -139,12 +146,14 @@ impl World {
             .any(|m| m.pending_etcd_operation() == discards);
         let refused = match own {
             Some(own) if discard => {
-                let endangers_quorum =
-                    data_discard_refusal(&self.mark_dataless_unreachable(&members), own.id)
-                        .is_some();
+                let endangers_quorum = reason_not_to_discard_member_data(
+                    &self.mark_dataless_unreachable(&members),
+                    own.id,
+                )
+                .is_some();
                 endangers_quorum || open || !self.may_go_down(at, LockPurpose::Leave)
             }
-            Some(own) => removal_refusal(&members, own.id).is_some(),
+            Some(own) => reason_not_to_remove_member(&members, own.id).is_some(),
             // A machine without a stored membership may still be a member that is listed at another
             // address.
             None if machine.membership.is_none() => {
@@ -156,7 +165,8 @@ impl World {
             None => !discard,
         };
         let counted = self.mark_dataless_unreachable(&members);
-        let loses_quorum = own.is_some_and(|own| removal_refusal(&counted, own.id).is_some());
+        let loses_quorum =
+            own.is_some_and(|own| reason_not_to_remove_member(&counted, own.id).is_some());
         // No member leaves during a discard either, because the combined losses could cost the
         // quorum.
         if refused || discards || loses_quorum || (discard && open) {
@@ -215,7 +225,7 @@ impl World {
             version: MaintenanceLock::VERSION,
             holder: machine.name(),
             member: id,
-            purpose: maintenance_lock::purpose_unless_already_leaving(purpose, id, over),
+            purpose: maintenance_lock::lock_purpose_to_store(purpose, id, over),
             boot: machine.boot.to_string(),
             since: machine.now,
             order: None,

@@ -6,8 +6,8 @@ use machine_plan::action::Action;
 use machine_plan::disks::{Disk, DiskContents, DiskPartition};
 use machine_plan::drain::{DrainLimits, DrainTracker, NodePod};
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::membership::{EtcdMember, removal_refusal};
-use machine_plan::observed::{ControlPlaneStopLevel, PendingOperation};
+use machine_plan::membership::{EtcdMember, reason_not_to_remove_member};
+use machine_plan::observed::{PendingOperation, StoppedControlPlanePods};
 use machine_plan::reinstall::{self, ReinstallStep};
 use machine_plan::release::OsVersion;
 use machine_plan::reset::ExtraWipeTargets;
@@ -32,7 +32,7 @@ pub(crate) struct Operations {
     /// The pending operation. Its record survives an agent restart, but its observed progress does
     /// not.
     pub(crate) pending: Option<PendingOperation>,
-    pub(crate) retire: ControlPlaneStopLevel,
+    pub(crate) retire: StoppedControlPlanePods,
     /// The operation that the boot loader or the state partition's name has prepared for the next
     /// boot.
     pub(crate) prepared: Option<MachineOperation>,
@@ -52,7 +52,7 @@ impl Operations {
             ..PendingOperation::default()
         };
         self.pending = self.pending.take().map(restarted);
-        self.retire = ControlPlaneStopLevel::Nothing;
+        self.retire = StoppedControlPlanePods::Nothing;
     }
 
     /// Only a reset is stored in the ledger, so a power cut drops any other operation.
@@ -148,7 +148,7 @@ impl World {
         self.machines
             .iter()
             .all(|m| m.pending_etcd_operation().is_none())
-            && own.is_none_or(|own| removal_refusal(&members, own.id).is_none())
+            && own.is_none_or(|own| reason_not_to_remove_member(&members, own.id).is_none())
     }
 
     pub(crate) fn cancel(&mut self, at: usize) {
@@ -158,7 +158,7 @@ impl World {
                 machine.operations.pending,
                 machine.operations.prepared,
                 machine.operations.retire,
-            ) = (None, None, ControlPlaneStopLevel::Nothing);
+            ) = (None, None, StoppedControlPlanePods::Nothing);
         }
     }
 
@@ -194,7 +194,7 @@ impl World {
             }
             Action::StopPods { pods, .. } => {
                 machine.operations.retire = *pods;
-                if *pods == ControlPlaneStopLevel::ApiServer {
+                if *pods == StoppedControlPlanePods::ApiServer {
                     (machine.api_manifest, machine.api) = (None, None);
                 }
             }

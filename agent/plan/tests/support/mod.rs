@@ -4,7 +4,8 @@
 use std::time::{Duration, SystemTime};
 
 use machine_config::{
-    CaPair, ClusterSecrets, EncryptionKeys, EtcdRunAs, IpNet, MachineConfig, NetworkAddon,
+    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, EtcdRunAs, IpNet, MachineConfig,
+    NetworkAddon,
 };
 use machine_pki::Secret;
 use machine_plan::facts::HostFacts;
@@ -22,7 +23,7 @@ pub(crate) fn config(text: &str) -> MachineConfig {
 /// Returns fake secrets. They suffice because rendering objects only copies the CA certificate and
 /// the token.
 pub(crate) fn secrets() -> ClusterSecrets {
-    let authority = |name: &str| CaPair {
+    let authority = |name: &str| CaCertAndOptionalKey {
         certificate: format!("certificate of {name}\n"),
         key: None,
     };

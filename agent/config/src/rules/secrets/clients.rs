@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{SecretsRecipient, forbidden_for_role};
+use super::{SecretsValidationContext, forbidden_for_role};
 use crate::document::{RegistryClientSection, StoreClientSection, UserSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
@@ -103,7 +103,7 @@ pub(super) fn validate_proxy_credentials(
 
 pub(super) fn validate_backup_s3_credentials(
     section: Option<StoreClientSection>,
-    recipient: &SecretsRecipient,
+    recipient: &SecretsValidationContext,
     report: &mut ProblemReport<'_>,
 ) -> Option<UserCredentials> {
     let at = DocumentPath::root().key("backupStore");

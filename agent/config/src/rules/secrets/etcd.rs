@@ -4,7 +4,7 @@
 use machine_pki::{inspect_certificate, key_matches_certificate};
 
 use super::{
-    SecretsRecipient, check_ca_certificate, check_single_pem_block, forbidden_for_role,
+    SecretsValidationContext, check_ca_certificate, check_single_pem_block, forbidden_for_role,
     missing_for_role,
 };
 use crate::document::{EtcdClientSection, SecretsDocument};
@@ -17,7 +17,7 @@ use crate::types::Role;
 /// secrets file is not for a specific machine, so it may have both.
 pub(super) fn require_etcd_ca_or_client_cert(
     document: &SecretsDocument,
-    recipient: &SecretsRecipient,
+    recipient: &SecretsValidationContext,
     report: &mut ProblemReport<'_>,
 ) {
     let root = DocumentPath::root();

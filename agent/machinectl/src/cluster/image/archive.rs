@@ -160,7 +160,7 @@ mod tests {
         files::write_atomically(
             &source.join("vmlinuz"),
             b"kernel",
-            files::FileAccess::Everyone,
+            files::FilePermissions::Everyone,
         )
         .unwrap();
         let file = folder.path().join("image.tar.gz");

@@ -44,16 +44,16 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
     let mut machine = link.machine_client();
     let call = machine.etcd_leave(EtcdLeaveRequest { discard, force });
     let operation_id = link.await_response(verb, call).await?.order;
-    let (node, node_arg) = (target.label(), session.node_arg(&target));
+    let (node, node_flag_value) = (target.label(), session.node_flag_value(&target));
     let then = if discard {
         command!(
             "the machine will rejoin etcd with empty data. Follow it with: machinectl status --wait -n {}",
-            node_arg
+            node_flag_value
         )
     } else {
         command!(
             "the machine stays out of etcd until you run: machinectl etcd join -n {}",
-            node_arg
+            node_flag_value
         )
     };
     files::print_to_stdout(&format!(
@@ -68,7 +68,10 @@ pub(super) async fn join(session: &Session) -> Result<(), Failure> {
     let mut machine = link.machine_client();
     link.await_response(verb, machine.etcd_join(EtcdJoinRequest {}))
         .await?;
-    let status = command!("machinectl status --wait -n {}", session.node_arg(&target));
+    let status = command!(
+        "machinectl status --wait -n {}",
+        session.node_flag_value(&target)
+    );
     files::print_to_stdout(&format!(
         "{}: joining etcd. Follow it with: {status}\n",
         target.label()
@@ -134,7 +137,10 @@ pub(super) async fn recover(
         None => stream::empty().right_stream(),
     };
     let response = send_recover_request(&link, limit, real, parts).await?;
-    let status = command!("machinectl status --wait -n {}", session.node_arg(&target));
+    let status = command!(
+        "machinectl status --wait -n {}",
+        session.node_flag_value(&target)
+    );
     let (node, operation_id) = (target.label(), response.order);
     files::print_to_stdout(&format!(
         "{node}: etcd recovery requested (operation {operation_id}). Follow it with: {status}\n"

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use machine_config::generate::NodeConfigAndSecrets;
-use machine_config::{ClusterSecrets, ConfigBundle, Endpoint, IpNet, Problems, Role};
+use machine_config::{ClusterSecrets, ConfigBundle, ConfigValidationErrors, Endpoint, IpNet, Role};
 
 use crate::args::GenConfigArgs;
 use crate::failure::Failure;
@@ -208,7 +208,7 @@ pub(in crate::commands) fn check_same_cluster_and_settings(
     new: &[NodeConfigAndSecrets],
     force: bool,
 ) -> Result<(), Failure> {
-    let parse_failure = |problems: Problems| {
+    let parse_failure = |problems: ConfigValidationErrors| {
         Failure::failed(format!("cannot parse a generated config: {problems}"))
     };
     let Some(first) = new.first() else {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use machine_config::generate::{
-    self as make, ClusterDescription, NodeConfigAndSecrets, NodeDescription,
+    self as make, ClusterGenerationInput, NodeConfigAndSecrets, NodeHostnameAndRole,
 };
 use machine_config::{
     ConfigBundle, Endpoint, IpNet, KubernetesVersion, MachineConfig, NetworkAddon, Role,
-    etcd_size_warning,
+    etcd_member_count_warning,
 };
 use machine_pki::Secret;
 
@@ -20,13 +20,13 @@ use super::{checks, generate_error_to_failure, load_or_generate_secrets};
 use crate::args::GenConfigArgs;
 use crate::command;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::target::{ContextNode, Target};
 
 /// The machines named on the `gen config` command line.
 #[derive(Default)]
 struct RequestedNodes {
-    descriptions: Vec<NodeDescription>,
+    descriptions: Vec<NodeHostnameAndRole>,
     /// The machines that were given with an address.
     with_address: Vec<ContextNode>,
     /// The known IP addresses of the control planes.
@@ -75,7 +75,7 @@ fn parse_nodes(args: &GenConfigArgs) -> Result<RequestedNodes, Failure> {
                 ),
             );
         }
-        nodes.descriptions.push(NodeDescription {
+        nodes.descriptions.push(NodeHostnameAndRole {
             hostname: target.label().to_owned(),
             role,
         });
@@ -106,7 +106,7 @@ fn describe_cluster(
     args: &GenConfigArgs,
     nodes: RequestedNodes,
     template: Option<&(PathBuf, ConfigBundle)>,
-) -> ClusterDescription {
+) -> ClusterGenerationInput {
     let config = template.map(|(_, bundle)| &bundle.config);
     let version = match (&args.kubernetes_version, config) {
         (Some(version), _) => version.clone(),
@@ -124,7 +124,7 @@ fn describe_cluster(
     let external = external.iter().map(Endpoint::url).collect();
     let given =
         |list: &Vec<String>, other: Vec<String>| if list.is_empty() { other } else { list.clone() };
-    ClusterDescription {
+    ClusterGenerationInput {
         name: args.name.clone(),
         endpoint: normalize_endpoint(args.endpoint.as_ref().or(args.virtual_ip.as_ref())),
         kubernetes_version: version,
@@ -212,7 +212,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         }
     }
     let patches = read_patches(args, &nodes.descriptions)?;
-    let description = ClusterDescription {
+    let description = ClusterGenerationInput {
         patches,
         base_config: match &template {
             Some((path, _)) => Some(Secret::new(files::read_text(path)?)),
@@ -224,7 +224,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         .map_err(generate_error_to_failure)?;
     checks::check_subnets(&addresses, &documents, text.is_some() && !args.force)?;
     checks::check_same_cluster_and_settings(&folder, &documents, args.force)?;
-    checks::print_config_warnings(args, etcd_size_warning(members), &documents);
+    checks::print_config_warnings(args, etcd_member_count_warning(members), &documents);
     // Check every path before writing: a half-written directory is harder to repair than an
     // untouched one.
     for node in &documents {
@@ -243,12 +243,12 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
             &secrets,
         )?)
     };
-    files::create_dirs(&folder, FileAccess::Owner)?;
+    files::create_dirs(&folder, FilePermissions::Owner)?;
     if let Some(text) = text {
         files::write_if_absent_or_forced(
             &secrets_path,
             text.expose().as_bytes(),
-            FileAccess::Owner,
+            FilePermissions::Owner,
             false,
         )?;
         crate::tell!(
@@ -260,7 +260,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         let path = folder.join(format!("{}.yaml", node.hostname));
         let stream = node.to_yaml_stream();
         files::back_up_if_changed(&path, stream.expose().as_bytes())?;
-        files::write_atomically(&path, stream.expose().as_bytes(), FileAccess::Owner)?;
+        files::write_atomically(&path, stream.expose().as_bytes(), FilePermissions::Owner)?;
         crate::tell!("wrote {} ({})", path.display(), node.role);
     }
     match context {

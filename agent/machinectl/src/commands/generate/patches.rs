@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use machine_config::generate::{ConfigPatch, NodeDescription};
+use machine_config::generate::{ConfigPatch, NodeHostnameAndRole};
 use machine_pki::Secret;
 
 use crate::args::GenConfigArgs;
@@ -13,7 +13,7 @@ use crate::files;
 /// MACHINE is a hostname or a role.
 pub(super) fn read_patches(
     args: &GenConfigArgs,
-    nodes: &[NodeDescription],
+    nodes: &[NodeHostnameAndRole],
 ) -> Result<Vec<ConfigPatch>, Failure> {
     let mut patches = Vec::new();
     if !args.manifests.is_empty() {

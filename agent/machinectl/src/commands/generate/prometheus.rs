@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::args::{ClientRole, GenPrometheusArgs, GlobalArgs};
 use crate::documents;
 use crate::failure::Failure;
-use crate::files::{self, FileAccess};
+use crate::files::{self, FilePermissions};
 use crate::identity::{self, ClientCertSpec};
 use crate::session;
 use crate::target::ContextNode;
@@ -50,12 +50,16 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
     })?;
     let config = render_prometheus_config(&context.nodes);
     for (name, text, access) in [
-        ("prometheus.yml", config.as_str(), FileAccess::Everyone),
-        ("alerts.yml", ALERTS, FileAccess::Everyone),
-        ("dashboard.json", DASHBOARD, FileAccess::Everyone),
-        ("ca.crt", &context.ca, FileAccess::Everyone),
-        ("client.crt", &context.certificate, FileAccess::Everyone),
-        ("client.key", context.key.expose(), FileAccess::Owner),
+        ("prometheus.yml", config.as_str(), FilePermissions::Everyone),
+        ("alerts.yml", ALERTS, FilePermissions::Everyone),
+        ("dashboard.json", DASHBOARD, FilePermissions::Everyone),
+        ("ca.crt", &context.ca, FilePermissions::Everyone),
+        (
+            "client.crt",
+            &context.certificate,
+            FilePermissions::Everyone,
+        ),
+        ("client.key", context.key.expose(), FilePermissions::Owner),
     ] {
         let path = folder.join(name);
         if name.ends_with(".yml") || name.ends_with(".json") {

@@ -1,7 +1,11 @@
 use super::*;
 use machined_proto::v1::{Condition, Rollout, Stage};
 
-fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> MachineOutcome<MachineReport> {
+fn machine(
+    name: &str,
+    kubernetes: &str,
+    status: StatusResponse,
+) -> MachineOutcome<MachineHealthReport> {
     let version = VersionResponse {
         kubernetes_version: kubernetes.into(),
         ..Default::default()
@@ -12,7 +16,7 @@ fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> MachineOutco
         result: "exit-code".into(),
         ..Default::default()
     };
-    let result = Ok(MachineReport {
+    let result = Ok(MachineHealthReport {
         status,
         version,
         services: vec![failed],

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum as _;
 use machine_config::{KubernetesVersion, Role};
-use machine_import::{ImportError, SecretsSelectionFacts};
+use machine_import::{ImportError, ImportedClusterAndRole};
 
 use super::SourceTool;
 use super::folder::ExistingConfigs;
@@ -17,7 +17,7 @@ pub(super) const DEFAULT_CLUSTER_NAME: &str = "kubernetes";
 
 /// Explains why an import needs existing cluster secrets instead of generating new ones.
 #[derive(Default)]
-pub(super) struct MissingSecretsReason {
+pub(super) struct ExistingSecretsRequiredReason {
     pub(super) why: String,
     /// A command that must run first to create the secrets.
     prerequisite: Option<&'static str>,
@@ -29,9 +29,9 @@ pub(super) struct MissingSecretsReason {
 /// generated.
 pub(super) fn missing_secrets_reason(
     args: &ImportKubeadmArgs,
-    membership: &SecretsSelectionFacts,
+    membership: &ImportedClusterAndRole,
     existing: &ExistingConfigs,
-) -> Option<MissingSecretsReason> {
+) -> Option<ExistingSecretsRequiredReason> {
     let name = args.name.as_ref().or(membership.cluster.as_ref());
     let named = || PathBuf::from(name.map_or(DEFAULT_CLUSTER_NAME, String::as_str));
     let folder = args.place.output.clone().unwrap_or_else(named);
@@ -41,7 +41,7 @@ pub(super) fn missing_secrets_reason(
     let file = Some("FILE");
     if existing.template.is_some() {
         // New secrets would create a different cluster.
-        return Some(MissingSecretsReason {
+        return Some(ExistingSecretsRequiredReason {
             why: format!(
                 "{} contains machine configs but no secrets.yaml: specify the secrets that those configs were generated with",
                 folder.display()
@@ -62,13 +62,13 @@ pub(super) fn missing_secrets_reason(
                 "a JoinConfiguration describes a machine that joins an existing cluster, but {folder} contains no cluster secrets"
             )
         };
-        return Some(MissingSecretsReason {
+        return Some(ExistingSecretsRequiredReason {
             why,
             prerequisite: None,
             file,
         });
     }
-    membership.external_etcd.then(|| MissingSecretsReason {
+    membership.external_etcd.then(|| ExistingSecretsRequiredReason {
         why: "an external etcd requires a client certificate, which automatically generated secrets do not include".to_owned(),
         prerequisite: Some(
             "machinectl gen secrets -o secrets.yaml --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
@@ -122,7 +122,7 @@ pub(super) fn suggested_flags(
 /// Suggests a cluster name, from the existing configs, the input, or the name of the output
 /// directory, in that order.
 fn suggested_cluster_name(
-    membership: &SecretsSelectionFacts,
+    membership: &ImportedClusterAndRole,
     args: &ImportKubeadmArgs,
     existing: &ExistingConfigs,
 ) -> String {
@@ -140,7 +140,7 @@ pub(super) fn corrected_command(
     args: &ImportKubeadmArgs,
     tool: &SourceTool,
     extra_flags: &[String],
-    missing: &MissingSecretsReason,
+    missing: &ExistingSecretsRequiredReason,
 ) -> String {
     let mut command = vec![command!("machinectl import {}", tool.name)];
     command.extend(

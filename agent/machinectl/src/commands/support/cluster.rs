@@ -10,7 +10,7 @@ use machined_proto::v1::KubeconfigRequest;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::commands::health::MachineReport;
+use crate::commands::health::MachineHealthReport;
 use crate::failure::Failure;
 use crate::files::describe_io_error;
 use crate::fleet::MachineOutcome;
@@ -87,7 +87,7 @@ enum KubectlError {
 /// ten minutes and is not added to the archive.
 pub(super) async fn collect_cluster_data(
     session: &Session,
-    machines: &[MachineOutcome<MachineReport>],
+    machines: &[MachineOutcome<MachineHealthReport>],
 ) -> CollectedClusterData {
     let mut collected = CollectedClusterData::default();
     let mut skip_all = |why: &str| {
@@ -96,7 +96,7 @@ pub(super) async fn collect_cluster_data(
             .push(("all data".to_owned(), why.to_owned()))
     };
     let is_control_plane =
-        |report: &MachineReport| report.version.role == Role::ControlPlane.as_str();
+        |report: &MachineHealthReport| report.version.role == Role::ControlPlane.as_str();
     let mut machines = machines.iter();
     let Some(control_plane) =
         machines.find(|machine| machine.result.as_ref().is_ok_and(is_control_plane))

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::log::{self, LogSelector};
 use crate::args::{ClientRole, OutputFormat};
 use crate::client::ApiConnection;
-use crate::commands::health::{self, MachineReport};
+use crate::commands::health::{self, MachineHealthReport};
 use crate::commands::{config, etcd, events, services, status, version};
 use crate::failure::Failure;
 use crate::output;
@@ -43,7 +43,7 @@ pub(super) struct CollectOptions {
 
 /// The data collected from one machine for the support archive.
 pub(super) struct CollectedMachineData {
-    pub(super) report: Result<MachineReport, Failure>,
+    pub(super) report: Result<MachineHealthReport, Failure>,
     /// The path (relative to the machine's directory) and content of each collected file.
     pub(super) files: Vec<(String, String)>,
     /// The name of each file that could not be collected, with the reason.
@@ -138,7 +138,7 @@ pub(super) async fn collect_machine_data(
 async fn build_queries<'a>(
     link: &'a ApiConnection,
     options: &CollectOptions,
-    report: &Result<MachineReport, Failure>,
+    report: &Result<MachineHealthReport, Failure>,
 ) -> Vec<(String, QueryFuture<'a>)> {
     use ClientRole::{Admin, Operator, Reader};
     let mut all = QueryList {
@@ -230,7 +230,7 @@ async fn build_queries<'a>(
 }
 
 /// Returns the names of the services that exist on the machine, without `.service`.
-fn existing_units(report: &MachineReport) -> Vec<String> {
+fn existing_units(report: &MachineHealthReport) -> Vec<String> {
     let services = report.services.iter();
     let existing = services.filter(|service| !service.active_state.is_empty());
     let names = existing.map(|service| service.name.trim_end_matches(".service").to_owned());

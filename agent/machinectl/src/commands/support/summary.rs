@@ -1,6 +1,6 @@
 //! Builds `summary.txt`, the overview at the top of a support archive.
 
-use crate::commands::health::{HealthFinding, MachineReport};
+use crate::commands::health::{HealthFinding, MachineHealthReport};
 use crate::fleet::{self, MachineOutcome};
 use crate::output::{format_unwrapped_table, yes_or_no};
 use crate::wait;
@@ -9,7 +9,7 @@ use crate::wait;
 pub(super) struct ArchiveSummary<'a> {
     /// The first line, which names the context, the time and the user.
     pub(super) title: String,
-    pub(super) machines: &'a [MachineOutcome<MachineReport>],
+    pub(super) machines: &'a [MachineOutcome<MachineHealthReport>],
     pub(super) findings: &'a [HealthFinding],
     /// The machine, name and reason of each item that could not be collected.
     pub(super) missing: &'a [(String, String, String)],

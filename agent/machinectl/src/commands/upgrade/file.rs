@@ -253,7 +253,7 @@ mod tests {
         files::write_atomically(
             &other,
             b"not a tar archive at all",
-            files::FileAccess::Everyone,
+            files::FilePermissions::Everyone,
         )
         .unwrap();
         assert!(open_error(&other, None).contains("not a release file"));

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::dashboard::state::{FeedUpdate, NavigationAction};
-use crate::files::{FileAccess, write_atomically};
+use crate::files::{FilePermissions, write_atomically};
 
 const WITH_COLOR: Theme = Theme { color: true };
 
@@ -127,7 +127,7 @@ fn assert_snapshot(name: &str, dashboard: &Dashboard, size: (u16, u16), started:
     let picture: String = lines.map(|line| format!("{}\n", line.trim_end())).collect();
     let path = folder("pictures").join(format!("{name}.txt"));
     if std::env::var_os("UPDATE").is_some() {
-        write_atomically(&path, picture.as_bytes(), FileAccess::Everyone).unwrap();
+        write_atomically(&path, picture.as_bytes(), FilePermissions::Everyone).unwrap();
     }
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
     assert_eq!(picture, expected, "{}", path.display());

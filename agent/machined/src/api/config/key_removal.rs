@@ -66,7 +66,7 @@ mod tests {
     use machine_pki::Secret;
     use machined_proto::v1;
 
-    use super::super::{check_rollback_and_probe_peers, validate_and_store_config};
+    use super::super::{check_config_rollback_and_probe_peers, validate_and_store_config};
     use crate::api::fixture::{FakeNodeControl, cluster, configured};
 
     #[tokio::test]
@@ -109,7 +109,7 @@ mod tests {
         // A rollback goes through the same check. Generation 2 already has the new key, so rolling
         // back to it is allowed.
         assert!(
-            check_rollback_and_probe_peers(&ledger, 2, &control)
+            check_config_rollback_and_probe_peers(&ledger, 2, &control)
                 .await
                 .is_ok()
         );

@@ -115,7 +115,7 @@ async fn rejected_and_dry_run_requests_do_not_affect_a_config_in_try_mode() {
     let outcome = apply_as_alice(&ledger, attempt).await.unwrap();
     assert_eq!(outcome.response.generation, 2);
     assert!(outcome.response.revert_at_ms > machine_node::time::now_ms() + 590_000);
-    assert_eq!(ledger.pending_try_and_remaining_ms().unwrap().0, 2);
+    assert_eq!(ledger.try_mode_generation_and_remaining_ms().unwrap().0, 2);
 
     let dry = v1::ApplyConfigRequest {
         dry_run: true,
@@ -157,7 +157,7 @@ async fn rejected_and_dry_run_requests_do_not_affect_a_config_in_try_mode() {
         "no generation may be added"
     );
     assert_eq!(
-        ledger.pending_try_and_remaining_ms().unwrap().0,
+        ledger.try_mode_generation_and_remaining_ms().unwrap().0,
         2,
         "the tried config must still be pending"
     );
@@ -166,7 +166,7 @@ async fn rejected_and_dry_run_requests_do_not_affect_a_config_in_try_mode() {
         .await
         .unwrap();
     assert_eq!(reverted.response.generation, 3);
-    assert!(ledger.pending_try_and_remaining_ms().is_none());
+    assert!(ledger.try_mode_generation_and_remaining_ms().is_none());
 }
 
 #[tokio::test]
@@ -392,7 +392,7 @@ fn rejects_dropping_the_active_encryption_key_or_introducing_one_in_try_mode() {
     let new_key_added =
         read(&text.replace(&line, &format!("{line}next{}", other.replacen('e', "E", 1))));
     let refused = |old, new, tried| {
-        let status = check_key_changes(old, new, tried).err();
+        let status = check_encryption_and_signing_keys(old, new, tried).err();
         status.map(|status| status.to_string())
     };
     for (old, new, tried, expected) in [

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use machine_pki::PkiError;
-use machine_pki::code::{EnrolmentCode, ProofSender};
+use machine_pki::code::{EnrolmentCode, EnrolmentProofSender};
 
 use crate::api::listen::client_rate_limit_key;
 
@@ -25,7 +25,7 @@ const MAX_TRACKED_SOURCES: usize = 1024;
 
 /// The reason why a proof of the enrolment code was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ProofError {
+pub enum EnrolmentProofError {
     /// The code has already been used to enrol a config.
     #[error("the enrolment code has already been used")]
     CodeUsed,
@@ -41,21 +41,21 @@ pub enum ProofError {
 
 /// Verifies proofs of the enrolment code. The code does not change after wrong guesses: its 90
 /// random bits are enough, and a code read from the console must still be valid when it is typed.
-pub struct CodeVerifier(Mutex<CodeVerifierState>);
+pub struct EnrolmentCodeVerifier(Mutex<EnrolmentCodeVerifierState>);
 
-struct CodeVerifierState {
+struct EnrolmentCodeVerifierState {
     code: Option<EnrolmentCode>,
     wrong_proofs: u32,
     not_before: Option<Instant>,
     failed_sources: HashSet<IpAddr>,
 }
 
-impl CodeVerifier {
+impl EnrolmentCodeVerifier {
     /// Generates an enrolment code and passes it to `show`.
     pub fn new(show: impl FnOnce(&EnrolmentCode)) -> Result<Self, PkiError> {
         let code = EnrolmentCode::generate()?;
         show(&code);
-        Ok(Self(Mutex::new(CodeVerifierState {
+        Ok(Self(Mutex::new(EnrolmentCodeVerifierState {
             code: Some(code),
             wrong_proofs: 0,
             not_before: None,
@@ -73,16 +73,16 @@ impl CodeVerifier {
         exporter: &[u8],
         proof: &[u8],
         now: Instant,
-    ) -> Result<[u8; 32], ProofError> {
+    ) -> Result<[u8; 32], EnrolmentProofError> {
         let (from, mut state) = (client_rate_limit_key(from), self.lock());
-        let code = state.code.as_ref().ok_or(ProofError::CodeUsed)?;
+        let code = state.code.as_ref().ok_or(EnrolmentProofError::CodeUsed)?;
         if let Some(not_before) = state.not_before.filter(|at| *at > now)
             && state.failed_sources.contains(&from)
         {
-            return Err(ProofError::RateLimited(not_before - now));
+            return Err(EnrolmentProofError::RateLimited(not_before - now));
         }
-        if code.verify_proof(ProofSender::Client, exporter, proof) {
-            return Ok(code.compute_proof(ProofSender::Machine, exporter));
+        if code.verify_proof(EnrolmentProofSender::Client, exporter, proof) {
+            return Ok(code.compute_proof(EnrolmentProofSender::Machine, exporter));
         }
         state.wrong_proofs = state.wrong_proofs.saturating_add(1);
         if state.failed_sources.len() >= MAX_TRACKED_SOURCES {
@@ -94,7 +94,7 @@ impl CodeVerifier {
             let wait = INITIAL_BACKOFF * 2_u32.pow(doublings);
             state.not_before = Some(now + wait.min(MAX_BACKOFF));
         }
-        Err(ProofError::WrongProof)
+        Err(EnrolmentProofError::WrongProof)
     }
 
     /// Invalidates the enrolment code, so that all further proofs fail.
@@ -102,7 +102,7 @@ impl CodeVerifier {
         self.lock().code = None;
     }
 
-    fn lock(&self) -> MutexGuard<'_, CodeVerifierState> {
+    fn lock(&self) -> MutexGuard<'_, EnrolmentCodeVerifierState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -114,9 +114,9 @@ mod tests {
     const OPERATOR: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 2, 2));
     const GUESSER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 2, 66));
 
-    fn attempts() -> (CodeVerifier, EnrolmentCode) {
+    fn attempts() -> (EnrolmentCodeVerifier, EnrolmentCode) {
         let mut shown = None;
-        let attempts = CodeVerifier::new(|code| shown = Some(code.clone())).unwrap();
+        let attempts = EnrolmentCodeVerifier::new(|code| shown = Some(code.clone())).unwrap();
         (attempts, shown.unwrap())
     }
 
@@ -124,22 +124,22 @@ mod tests {
     fn valid_proof_is_accepted_but_replayed_or_echoed_proof_is_rejected() {
         let (attempts, code) = attempts();
         let now = Instant::now();
-        let valid = code.compute_proof(ProofSender::Client, b"channel");
+        let valid = code.compute_proof(EnrolmentProofSender::Client, b"channel");
         let machine_proof = attempts
             .verify_proof(OPERATOR, b"channel", &valid, now)
             .unwrap();
-        assert!(code.verify_proof(ProofSender::Machine, b"channel", &machine_proof));
+        assert!(code.verify_proof(EnrolmentProofSender::Machine, b"channel", &machine_proof));
         assert_eq!(
             attempts.verify_proof(OPERATOR, b"other", &valid, now),
-            Err(ProofError::WrongProof)
+            Err(EnrolmentProofError::WrongProof)
         );
         assert_eq!(
             attempts.verify_proof(OPERATOR, b"channel", &machine_proof, now),
-            Err(ProofError::WrongProof)
+            Err(EnrolmentProofError::WrongProof)
         );
         assert_eq!(
             attempts.verify_proof(OPERATOR, b"channel", b"", now),
-            Err(ProofError::WrongProof)
+            Err(EnrolmentProofError::WrongProof)
         );
     }
 
@@ -150,10 +150,10 @@ mod tests {
         for _ in 0..FREE_ATTEMPTS {
             assert_eq!(
                 attempts.verify_proof(GUESSER, b"x", b"guess", now),
-                Err(ProofError::WrongProof)
+                Err(EnrolmentProofError::WrongProof)
             );
         }
-        let wait = ProofError::RateLimited(INITIAL_BACKOFF);
+        let wait = EnrolmentProofError::RateLimited(INITIAL_BACKOFF);
         assert_eq!(
             attempts.verify_proof(GUESSER, b"x", b"guess", now),
             Err(wait)
@@ -161,19 +161,19 @@ mod tests {
         let later = now + INITIAL_BACKOFF;
         assert_eq!(
             attempts.verify_proof(GUESSER, b"x", b"guess", later),
-            Err(ProofError::WrongProof)
+            Err(EnrolmentProofError::WrongProof)
         );
-        let wait = ProofError::RateLimited(INITIAL_BACKOFF * 2);
+        let wait = EnrolmentProofError::RateLimited(INITIAL_BACKOFF * 2);
         assert_eq!(
             attempts.verify_proof(GUESSER, b"x", b"guess", later),
             Err(wait)
         );
 
-        let valid = code.compute_proof(ProofSender::Client, b"y");
+        let valid = code.compute_proof(EnrolmentProofSender::Client, b"y");
         assert!(attempts.verify_proof(OPERATOR, b"y", &valid, later).is_ok());
         assert!(matches!(
             attempts.verify_proof(GUESSER, b"y", &valid, later),
-            Err(ProofError::RateLimited(_))
+            Err(EnrolmentProofError::RateLimited(_))
         ));
     }
 
@@ -185,7 +185,7 @@ mod tests {
             let guesser = IpAddr::from([10, 0, 3, guesser]);
             let _ = attempts.verify_proof(guesser, b"x", b"guess", now);
         }
-        let valid = code.compute_proof(ProofSender::Client, b"y");
+        let valid = code.compute_proof(EnrolmentProofSender::Client, b"y");
         assert!(attempts.verify_proof(OPERATOR, b"y", &valid, now).is_ok());
     }
 
@@ -193,8 +193,8 @@ mod tests {
     fn used_enrolment_code_is_rejected() {
         let (attempts, code) = attempts();
         attempts.invalidate_code();
-        let proof = code.compute_proof(ProofSender::Client, b"x");
+        let proof = code.compute_proof(EnrolmentProofSender::Client, b"x");
         let machine_proof = attempts.verify_proof(OPERATOR, b"x", &proof, Instant::now());
-        assert_eq!(machine_proof, Err(ProofError::CodeUsed));
+        assert_eq!(machine_proof, Err(EnrolmentProofError::CodeUsed));
     }
 }

@@ -38,7 +38,7 @@ async fn request_once(
 }
 
 /// Checks that the machine's disks can be converted, and changes nothing.
-pub(super) async fn check_conversion(
+pub(super) async fn check_disks_convertible_to_mirror(
     ledger: &Ledger,
     submission: &ConfigSubmission,
 ) -> Result<(), Status> {

@@ -1,7 +1,7 @@
 //! Tests the enrolment API of a machine in maintenance mode over real TLS, with an enrolment code
 //! and with an enrolment bundle.
 
-use machine_pki::code::{EnrolmentCode, ProofSender};
+use machine_pki::code::{EnrolmentCode, EnrolmentProofSender};
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use prost::Message;
@@ -21,7 +21,7 @@ struct MaintenanceServer {
     codes: Codes,
     ledger: Arc<Ledger>,
     stop: CancellationToken,
-    task: JoinHandle<Result<MaintenanceOutcome, ApiError>>,
+    task: JoinHandle<Result<MaintenanceModeOutcome, ApiServeError>>,
     directory: tempfile::TempDir,
 }
 
@@ -105,12 +105,12 @@ async fn enrolment_with_code_validates_stores_and_audits_the_config() {
 
     let machine_proof = prove(
         &mut client,
-        &code.compute_proof(ProofSender::Client, &exporter),
+        &code.compute_proof(EnrolmentProofSender::Client, &exporter),
     )
     .await
     .unwrap();
     assert!(
-        code.verify_proof(ProofSender::Machine, &exporter, &machine_proof),
+        code.verify_proof(EnrolmentProofSender::Machine, &exporter, &machine_proof),
         "the machine must also prove that it knows the code"
     );
 
@@ -156,7 +156,7 @@ async fn enrolment_with_code_validates_stores_and_audits_the_config() {
         1
     );
     let outcome = machine.task.await.unwrap().unwrap();
-    assert_eq!(outcome, MaintenanceOutcome::Enrolled { generation: 1 });
+    assert_eq!(outcome, MaintenanceModeOutcome::Enrolled { generation: 1 });
     let current = machine.ledger.active_config().unwrap();
     assert_eq!(current.generation.by, "enrolment code");
     assert_eq!(current.generation.sent_ms, Some(1_700_000_000_000));
@@ -196,7 +196,7 @@ async fn config_from_an_unauthenticated_client_is_rejected_without_parsing() {
     );
     let wrong = EnrolmentCode::generate()
         .unwrap()
-        .compute_proof(ProofSender::Client, &exporter);
+        .compute_proof(EnrolmentProofSender::Client, &exporter);
     assert_eq!(
         prove(&mut client, &wrong).await.unwrap_err().code(),
         Code::Unauthenticated
@@ -217,7 +217,9 @@ async fn proof_of_enrolment_code_is_valid_only_on_its_own_connection() {
     let machine = start_server_with_code().await;
     let (first, exporter) = channel(machine.address, None).await.unwrap();
     let (second, _) = channel(machine.address, None).await.unwrap();
-    let proof = machine.code().compute_proof(ProofSender::Client, &exporter);
+    let proof = machine
+        .code()
+        .compute_proof(EnrolmentProofSender::Client, &exporter);
     prove(&mut EnrolmentClient::new(first), &proof)
         .await
         .unwrap();
@@ -269,7 +271,7 @@ async fn code_proof_relayed_by_a_tls_proxy_is_rejected_by_both_machine_and_clien
     // The machine rejects the operator's proof, because the proof is bound to another connection.
     let refused = prove(
         &mut client,
-        &code.compute_proof(ProofSender::Client, &exporter),
+        &code.compute_proof(EnrolmentProofSender::Client, &exporter),
     )
     .await
     .unwrap_err();
@@ -285,9 +287,9 @@ async fn code_proof_relayed_by_a_tls_proxy_is_rejected_by_both_machine_and_clien
     let proxy_exporter = exporter_receiver.await.unwrap();
     assert_ne!(proxy_exporter, exporter);
     assert!(!code.verify_proof(
-        ProofSender::Machine,
+        EnrolmentProofSender::Machine,
         &exporter,
-        &code.compute_proof(ProofSender::Machine, &proxy_exporter)
+        &code.compute_proof(EnrolmentProofSender::Machine, &proxy_exporter)
     ));
 }
 
@@ -300,13 +302,13 @@ async fn only_one_of_two_concurrent_enrolments_succeeds() {
     let code = machine.code();
     prove(
         &mut first,
-        &code.compute_proof(ProofSender::Client, &exporter),
+        &code.compute_proof(EnrolmentProofSender::Client, &exporter),
     )
     .await
     .unwrap();
     prove(
         &mut second,
-        &code.compute_proof(ProofSender::Client, &other),
+        &code.compute_proof(EnrolmentProofSender::Client, &other),
     )
     .await
     .unwrap();
@@ -323,7 +325,7 @@ async fn only_one_of_two_concurrent_enrolments_succeeds() {
     );
     assert_eq!(
         machine.task.await.unwrap().unwrap(),
-        MaintenanceOutcome::Enrolled { generation: 1 }
+        MaintenanceModeOutcome::Enrolled { generation: 1 }
     );
     assert_eq!(machine.ledger.list_generations().len(), 1);
     assert!(
@@ -378,7 +380,7 @@ async fn enrolment_with_bundle_requires_an_admin_certificate() {
     );
     assert_eq!(
         machine.task.await.unwrap().unwrap(),
-        MaintenanceOutcome::Enrolled { generation: 1 }
+        MaintenanceModeOutcome::Enrolled { generation: 1 }
     );
     assert_eq!(
         machine.ledger.active_config().unwrap().generation.by,
@@ -424,7 +426,7 @@ async fn an_oversized_message_is_refused() {
     machine.stop.cancel();
     assert_eq!(
         machine.task.await.unwrap().unwrap(),
-        MaintenanceOutcome::Stopped
+        MaintenanceModeOutcome::Stopped
     );
 }
 
@@ -460,7 +462,7 @@ async fn idle_connections_do_not_delay_server_shutdown() {
     let outcome = tokio::time::timeout(2 * server::SHUTDOWN_GRACE_PERIOD, machine.task).await;
     assert_eq!(
         outcome.expect("the server must stop").unwrap().unwrap(),
-        MaintenanceOutcome::Stopped
+        MaintenanceModeOutcome::Stopped
     );
 }
 
@@ -472,7 +474,7 @@ async fn client_disconnect_during_enrolment_either_completes_it_or_stores_no_con
     let code = machine.code();
     prove(
         &mut client,
-        &code.compute_proof(ProofSender::Client, &exporter),
+        &code.compute_proof(EnrolmentProofSender::Client, &exporter),
     )
     .await
     .unwrap();
@@ -484,7 +486,7 @@ async fn client_disconnect_during_enrolment_either_completes_it_or_stores_no_con
         Ok(outcome) => {
             assert_eq!(
                 outcome.unwrap().unwrap(),
-                MaintenanceOutcome::Enrolled { generation: 1 }
+                MaintenanceModeOutcome::Enrolled { generation: 1 }
             );
             assert!(machine.ledger.active_config().is_some());
         }

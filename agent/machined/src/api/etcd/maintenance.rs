@@ -8,7 +8,7 @@ use machine_plan::etcd_health::{
     CLUSTER_WIDE_ALARM_MEMBER_ID, DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ObservedEtcdCluster,
     ObservedMember,
 };
-use machine_plan::membership::{EtcdMember, MemberId, downtime_refusal};
+use machine_plan::membership::{EtcdMember, MemberId, reason_not_to_stop_member};
 use machine_plan::observed::Probe;
 use machined_proto::v1;
 use tokio::sync::mpsc;
@@ -32,13 +32,16 @@ pub(in crate::api) async fn etcd_status(
         .observe_etcd()
         .await
         .map_err(|e| Status::failed_precondition(e.to_string()))?;
-    let findings = etcd.findings().into_iter().map(|finding| v1::EtcdFinding {
-        cause: finding.cause,
-        next_step: finding.next,
-    });
+    let findings = etcd
+        .find_problems()
+        .into_iter()
+        .map(|finding| v1::EtcdFinding {
+            cause: finding.cause,
+            next_step: finding.next,
+        });
     Ok(v1::EtcdStatusResponse {
         findings: findings.collect(),
-        advice: etcd.voter_advice_and_lock_note(),
+        advice: etcd.informational_notes(),
         unread: match &etcd.read {
             Probe::Unreadable(why) => why.clone(),
             _ => String::new(),
@@ -102,7 +105,7 @@ pub(in crate::api) async fn list_or_disarm_alarms(
         };
         (*id, label.to_owned(), alarm.clone())
     };
-    let left = etcd.alarms_left.iter().map(leftover_alarm);
+    let left = etcd.stale_alarms.iter().map(leftover_alarm);
     let active_alarms: Vec<_> = etcd
         .members
         .iter()
@@ -112,7 +115,7 @@ pub(in crate::api) async fn list_or_disarm_alarms(
     if request.disarm {
         let refused = active_alarms
             .iter()
-            .find_map(|(id, _, alarm)| etcd.disarm_refusal(*id, alarm));
+            .find_map(|(id, _, alarm)| etcd.reason_not_to_disarm_alarm(*id, alarm));
         if let Some(why) = refused.filter(|_| !request.force) {
             return Err(Status::failed_precondition(why));
         }
@@ -259,8 +262,9 @@ fn health_problem(etcd: &ObservedEtcdCluster) -> Option<String> {
     for member in &mut etcd.members {
         member.alarms.retain(|alarm| alarm != NOSPACE_ALARM);
     }
-    etcd.alarms_left.retain(|(_, alarm)| alarm != NOSPACE_ALARM);
-    let first = etcd.findings().into_iter().next();
+    etcd.stale_alarms
+        .retain(|(_, alarm)| alarm != NOSPACE_ALARM);
+    let first = etcd.find_problems().into_iter().next();
     first.map(|finding| finding.cause)
 }
 
@@ -286,7 +290,7 @@ fn select_members(
         let alone = members.len() == 1;
         let needed = members
             .iter()
-            .find_map(|member| downtime_refusal(&members, member.id));
+            .find_map(|member| reason_not_to_stop_member(&members, member.id));
         let why = if alone {
             Some(
                 "etcd has only one member, so the cluster is unavailable during defragmentation"

@@ -10,9 +10,11 @@ use machine_node::etcd::cluster::filter_undecryptable;
 use machine_node::ledger::Ledger;
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
 use machine_plan::maintenance_lock::LockPurpose;
-use machine_plan::membership::{EtcdMember, MemberId, data_discard_refusal, removal_refusal};
+use machine_plan::membership::{
+    EtcdMember, MemberId, reason_not_to_discard_member_data, reason_not_to_remove_member,
+};
 use machine_plan::observed::Probe;
-use machine_plan::recovery::undecryptable_refusal;
+use machine_plan::recovery::undecryptable_secrets_message;
 use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
 use machine_plan::snapshot::EncryptedValue;
 use machined_proto::v1;
@@ -87,7 +89,7 @@ pub(in crate::api) async fn check_leave_or_discard_data(
     let id = own(&members).ok_or_else(|| {
         Status::failed_precondition("this machine is not an etcd member, so it cannot leave etcd")
     })?;
-    match removal_refusal(&members, id) {
+    match reason_not_to_remove_member(&members, id) {
         Some(why) => Err(Status::failed_precondition(why)),
         None => Ok(EtcdOperationKind::Leave),
     }
@@ -130,7 +132,7 @@ async fn check_can_discard(
     members: &[EtcdMember],
     id: MemberId,
 ) -> Result<(), Status> {
-    match data_discard_refusal(members, id) {
+    match reason_not_to_discard_member_data(members, id) {
         Some(why) => Err(Status::failed_precondition(format!(
             "{why}: run machinectl etcd leave and then etcd join, which removes the member before its data is discarded"
         ))),
@@ -156,8 +158,8 @@ pub(in crate::api) async fn plan_recovery(
     let foreign_warning = survey
         .is_from_other_cluster(&options.authorities)
         .then_some(FOREIGN_SNAPSHOT_WARNING);
-    let refused = survey.hard_refusal(&from).or_else(|| {
-        let refused = survey.safety_refusal(&from);
+    let refused = survey.reason_recovery_is_impossible(&from).or_else(|| {
+        let refused = survey.reason_recovery_is_unsafe(&from);
         refused
             .or_else(|| foreign_warning.map(str::to_owned))
             .filter(|_| !options.force)
@@ -211,7 +213,7 @@ async fn missing_key_problem(
     };
     let secretbox = undecryptable.iter().any(secretbox);
     let names: Vec<_> = undecryptable.iter().map(|one| one.name.as_str()).collect();
-    undecryptable_refusal(&names, secretbox)
+    undecryptable_secrets_message(&names, secretbox)
 }
 
 fn parse_recovery_source(options: &v1::EtcdRecoverWish) -> Result<RecoverySource, Status> {

@@ -4,7 +4,7 @@ use machine_node::etcd::backup::folder::BackupDirectory;
 use machine_node::ledger::ConfigSubmission;
 use machine_node::testing::Scratch;
 use machine_node::testing::backups::{fake_backup, put};
-use machine_plan::etcd_health::{MemberStatus, ObservedEtcdCluster, ObservedMember};
+use machine_plan::etcd_health::{ObservedEtcdCluster, ObservedMember, ReportedEtcdMemberStatus};
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
 use machined_proto::v1;
@@ -42,10 +42,10 @@ fn observed_etcd(used: &[Option<u64>], read: bool) -> ObservedEtcdCluster {
                 ),
             },
             told: match used {
-                Some(used) => Probe::Seen(MemberStatus {
+                Some(used) => Probe::Seen(ReportedEtcdMemberStatus {
                     db_bytes: 100 * MIB,
                     db_bytes_in_use: used * MIB,
-                    ..MemberStatus::default()
+                    ..ReportedEtcdMemberStatus::default()
                 }),
                 None => Probe::Unreadable(unreachable_error()),
             },
@@ -54,7 +54,7 @@ fn observed_etcd(used: &[Option<u64>], read: bool) -> ObservedEtcdCluster {
     };
     ObservedEtcdCluster {
         maintenance_lock: Probe::Absent,
-        alarms_left: Vec::new(),
+        stale_alarms: Vec::new(),
         members: used.iter().enumerate().map(member).collect(),
         read: if read {
             Probe::Seen(())

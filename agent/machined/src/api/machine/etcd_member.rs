@@ -70,7 +70,9 @@ impl MachineHandler {
         let id = MemberId(request.id);
         let record =
             AuditRecord::new(&peer, "EtcdRemoveMember").with_object(format!("member {id}"));
-        let name = self.audit_result(record, result, |_| None).await?;
+        let name = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         let event = format!("removed by {}", peer.audit_name());
         let object = format!("etcd member {name}");
         self.parts.board.emit_event("order", object, event);
@@ -91,7 +93,9 @@ impl MachineHandler {
         };
         let result = forfeited.await;
         let record = AuditRecord::new(&peer, "EtcdForfeitLeadership");
-        let leader = self.audit_result(record, result, |_| None).await?;
+        let leader = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         let leader = leader.unwrap_or_default();
         Ok(Response::new(v1::EtcdForfeitLeadershipResponse { leader }))
     }
@@ -110,7 +114,9 @@ impl MachineHandler {
             return result.map(Response::new);
         }
         let record = AuditRecord::new(&peer, "EtcdAlarms").with_object("disarm");
-        let alarms = self.audit_result(record, result, |_| None).await?;
+        let alarms = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         Ok(Response::new(alarms))
     }
 
@@ -128,7 +134,9 @@ impl MachineHandler {
         };
         let result = stored.await;
         let record = AuditRecord::new(&peer, "EtcdLeave");
-        let operation = self.audit_result(record, result, |_| None).await?;
+        let operation = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         Ok(Response::new(v1::EtcdLeaveResponse { order: operation }))
     }
 
@@ -144,7 +152,8 @@ impl MachineHandler {
         };
         let result = cleared.await;
         let record = AuditRecord::new(&peer, "EtcdJoin");
-        self.audit_result(record, result, |()| None).await?;
+        self.write_result_to_audit_log(record, result, |()| None)
+            .await?;
         self.parts.wake.wake();
         Ok(Response::new(v1::EtcdJoinResponse {}))
     }
@@ -214,7 +223,9 @@ impl MachineHandler {
                 }
                 Err(status) => Err(status),
             };
-            let response = this.audit_result(record, stored, |_| None).await?;
+            let response = this
+                .write_result_to_audit_log(record, stored, |_| None)
+                .await?;
             Ok(Response::new(response))
         })
         .await

@@ -19,7 +19,7 @@ impl MachineHandler {
     pub(super) async fn handle_get_minors(&self) -> v1::GetMinorsResponse {
         let ledger = &self.parts.ledger;
         let bundled = ledger
-            .image()
+            .running_image_versions()
             .map(OsImageVersions::bundled_minors)
             .unwrap_or_default();
         let (current, mut parts) = (ledger.active_config(), Vec::new());
@@ -72,7 +72,7 @@ impl MachineHandler {
                 upgrade.refusal(
                     config,
                     &ledger
-                        .image()
+                        .running_image_versions()
                         .map(OsImageVersions::bundled_minors)
                         .unwrap_or_default(),
                 ),
@@ -148,7 +148,7 @@ impl MachineHandler {
             () if system.on_trial || system.version_on_trial().is_some() => Err(
                 "this machine is still waiting for its post-upgrade health checks, so a minor version upgrade cannot start yet",
             ),
-            () if ledger.pending_try_and_remaining_ms().is_some() => Err(
+            () if ledger.try_mode_generation_and_remaining_ms().is_some() => Err(
                 "this machine has an unconfirmed config in try mode, so a minor version upgrade cannot start yet",
             ),
             () if self.parts.operations.current_operation().is_some() => Err(
@@ -190,7 +190,7 @@ impl MachineHandler {
         })
         .await?;
         let record = AuditRecord::new(peer, "RaiseMinor").with_object(upgrade.to_string());
-        self.audit_result(
+        self.write_result_to_audit_log(
             record,
             stored.map_err(|e| convert::ledger_error_status(&e)),
             |_| None,

@@ -4,7 +4,7 @@
 use anyhow::anyhow;
 use machine_node::ledger::BootstrapState;
 use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::membership::{EtcdMember, removal_refusal};
+use machine_plan::membership::{EtcdMember, reason_not_to_remove_member};
 use machine_plan::observed::Probe;
 use machine_plan::reset::{DiskId, WipeScope, preview_reset};
 use machined_proto::v1;
@@ -152,11 +152,11 @@ impl MachineHandler {
             return Ok(Vec::new());
         };
         let quorum = if !leaves {
-            machine_plan::membership::downtime_refusal(&members, own.id)
+            machine_plan::membership::reason_not_to_stop_member(&members, own.id)
         } else if members.len() == 1 {
             Some("this is the last etcd member, so the reset destroys the cluster: save its data with machinectl etcd snapshot, and reset it with --force".to_owned())
         } else {
-            removal_refusal(&members, own.id)
+            reason_not_to_remove_member(&members, own.id)
         };
         // If the lock cannot be read now, the operation waits for it later.
         let lock = control.lock_holder().await.ok().flatten();
@@ -182,7 +182,7 @@ impl MachineHandler {
             .control
             .delete_node(request.name, request.order)
             .await;
-        self.audit_result(
+        self.write_result_to_audit_log(
             record,
             deleted.map_err(|e| Status::failed_precondition(e.to_string())),
             |()| None,

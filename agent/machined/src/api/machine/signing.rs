@@ -26,7 +26,9 @@ impl MachineHandler {
         let seconds = kubeconfig::certificate_lifetime_or_default(lifetime).as_secs();
         let record =
             AuditRecord::new(&peer, "Kubeconfig").with_object(format!("lifetime {seconds} s"));
-        let text = self.audit_result(record, result, |_| None).await?;
+        let text = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         let kubeconfig = text.expose().as_bytes().to_vec();
         Ok(Response::new(v1::KubeconfigResponse { kubeconfig }))
     }
@@ -86,7 +88,9 @@ impl MachineHandler {
             self.signing_limiter.refund_token_for(&name);
             return Err(not_ready.clone());
         }
-        let certificate_pem = self.audit_result(record, result, |_| None).await?;
+        let certificate_pem = self
+            .write_result_to_audit_log(record, result, |_| None)
+            .await?;
         Ok(Response::new(v1::SignCertificateResponse {
             certificate_pem,
         }))

@@ -8,7 +8,7 @@ use machine_node::ledger::{GenerationMetadata, GenerationState};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts};
 use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::rollout::{EXTENDED_GATES_FEATURE, SEALED_ROLLOUTS_FEATURE};
+use machine_plan::rollout::{AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, EXTENDED_GATES_FEATURE};
 use machine_plan::until_boot::{BootFacts, ChangePendingReboot, changes_pending_reboot};
 use machined_proto::v1;
 use tonic::Status;
@@ -23,9 +23,12 @@ impl MachineHandler {
         let current = self.parts.ledger.active_config();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         v1::VersionResponse {
-            features: [EXTENDED_GATES_FEATURE, SEALED_ROLLOUTS_FEATURE]
-                .map(str::to_owned)
-                .into(),
+            features: [
+                EXTENDED_GATES_FEATURE,
+                AUTHENTICATED_ROLLOUT_RECORDS_FEATURE,
+            ]
+            .map(str::to_owned)
+            .into(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
@@ -45,7 +48,7 @@ impl MachineHandler {
         let current = self.parts.ledger.active_config();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         let generation = current.as_ref().map_or(0, |entry| entry.generation.number);
-        let revert_at = self.parts.ledger.pending_try_and_remaining_ms();
+        let revert_at = self.parts.ledger.try_mode_generation_and_remaining_ms();
         let etcd_operation = self.parts.ledger.etcd_operation().ok().flatten();
         let operation = self.parts.operations.current_operation();
         v1::StatusResponse {

@@ -31,7 +31,7 @@ impl MachineHandler {
 
     /// Writes a call's result to the audit log and returns the result. A successful call fails if
     /// its entry cannot be written.
-    pub(super) async fn audit_result<T>(
+    pub(super) async fn write_result_to_audit_log<T>(
         &self,
         record: AuditRecord,
         result: Result<T, Status>,

@@ -40,7 +40,9 @@ impl MachineHandler {
                 Err(status) => Err(status),
             };
             let record = AuditRecord::new(&peer, "CreateToken").with_object(object);
-            let created = this.audit_result(record, result, |_| None).await?;
+            let created = this
+                .write_result_to_audit_log(record, result, |_| None)
+                .await?;
             Ok(Response::new(created))
         })
         .await
@@ -64,7 +66,8 @@ impl MachineHandler {
                 tokens::delete_bootstrap_token(&*this.parts.control, &current.bundle, &id).await;
             let record = AuditRecord::new(&peer, "DeleteToken")
                 .with_object(tokens::token_name_for_audit_log(&id));
-            this.audit_result(record, result, |()| None).await?;
+            this.write_result_to_audit_log(record, result, |()| None)
+                .await?;
             Ok(Response::new(v1::DeleteTokenResponse {}))
         })
         .await

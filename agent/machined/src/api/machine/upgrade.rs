@@ -10,7 +10,7 @@ use machine_plan::api_states::OsUpgradeState;
 use machine_plan::machine_operation::MachineOperationKind;
 use machine_plan::minor_versions::BundledMinorVersions;
 use machine_plan::release::{
-    BootPreflight, OsVersion, PreflightContext, ReleaseManifest, preflight_failures,
+    OsVersion, PreflightContext, ReleaseManifest, SlotBootContext, preflight_failures,
 };
 use machined_proto::v1;
 use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
@@ -74,7 +74,10 @@ impl MachineHandler {
                     .await;
                 (manifest, refused)
             }
-            verified => self.audit_result(record, verified, |_| None).await?,
+            verified => {
+                self.write_result_to_audit_log(record, verified, |_| None)
+                    .await?
+            }
         };
         if dry_run || !refused.is_empty() {
             let response = v1::PrepareUpgradeResponse {
@@ -238,7 +241,7 @@ impl MachineHandler {
         system: &InstalledVersions,
         version: OsVersion,
     ) -> Option<String> {
-        let preflight = BootPreflight {
+        let preflight = SlotBootContext {
             running: system.running,
             inactive: system.inactive,
             min_version: system.min_version,

@@ -28,7 +28,7 @@ async fn machine(lines: &str) -> TestApiServer {
         Arc::new(
             Arc::into_inner(enrolled(folder, &config_with(lines)))
                 .unwrap()
-                .with_image(image),
+                .with_running_image_versions(image),
         )
     };
     let server = start_api_with_ledger("/bin/true".into(), ledger).await;

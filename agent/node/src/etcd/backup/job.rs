@@ -103,7 +103,7 @@ impl BackupJob {
             store: settings
                 .and_then(|settings| settings.store.as_ref())
                 .and_then(store),
-            programs: machine_plan::render::older_etcd_dir(config),
+            programs: machine_plan::render::etcd_bin_dir_unless_newest(config),
         }
     }
 
@@ -142,7 +142,7 @@ impl BackupHelperProcess {
             tracing::error!("{}; {}", failure.why, failure.next);
         }
         let run = BackupRun {
-            began: job.began,
+            uptime_at_start: job.began,
             ended: Some(result),
         };
         let path = Path::new(PER_BOOT_NOTES_DIR).join(self.result_file);
@@ -156,11 +156,11 @@ impl BackupHelperProcess {
 
     /// Returns the latest run of this boot and the latest result. While a run is in progress, the
     /// result is that of the previous run.
-    pub fn read_run_history(&self) -> LatestBackupRuns {
-        self.read_run_history_in(Path::new(PER_BOOT_NOTES_DIR))
+    pub fn read_latest_runs(&self) -> LatestBackupRuns {
+        self.read_latest_runs_in(Path::new(PER_BOOT_NOTES_DIR))
     }
 
-    pub(super) fn read_run_history_in(&self, folder: &Path) -> LatestBackupRuns {
+    pub(super) fn read_latest_runs_in(&self, folder: &Path) -> LatestBackupRuns {
         #[derive(Deserialize)]
         struct JobStart {
             began: u64,
@@ -172,8 +172,11 @@ impl BackupHelperProcess {
         LatestBackupRuns {
             end: ended.as_ref().and_then(|run| run.ended.clone()),
             last: began.map(|JobStart { began }| {
-                let ended = ended.filter(|run| run.began == began);
-                ended.unwrap_or(BackupRun { began, ended: None })
+                let ended = ended.filter(|run| run.uptime_at_start == began);
+                ended.unwrap_or(BackupRun {
+                    uptime_at_start: began,
+                    ended: None,
+                })
             }),
         }
     }

@@ -129,17 +129,22 @@ fn failures_raise_conditions_and_a_newer_backup_clears_backup_but_not_upload_fai
 fn backup_run_counts_as_finished_only_when_its_own_result_is_stored() {
     let scratch = Scratch::new();
     let at = scratch.path();
-    let observe = || BACKUP_HELPER.read_run_history_in(at);
+    let observe = || BACKUP_HELPER.read_latest_runs_in(at);
     assert_eq!(observe(), LatestBackupRuns::default());
     let write = |name: &str, text: String| {
         durable::write_atomically(&at.join(name), text.as_bytes(), 0o600).unwrap();
     };
     write(BACKUP_HELPER.job_file, r#"{"began":7}"#.to_owned());
-    let runs = |began| Some(BackupRun { began, ended: None });
+    let runs = |began| {
+        Some(BackupRun {
+            uptime_at_start: began,
+            ended: None,
+        })
+    };
     let (last, end) = (runs(7), None);
     assert_eq!(observe(), LatestBackupRuns { last, end });
     let ended = BackupRun {
-        began: 7,
+        uptime_at_start: 7,
         ended: Some(BackupRunResult::default()),
     };
     write(

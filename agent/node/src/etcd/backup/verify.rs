@@ -130,9 +130,12 @@ async fn read_when_ready(
 ) -> anyhow::Result<(i64, bool)> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let response =
-            scratch::count_keys_and_check_key(&scratch.join(CLIENT_SOCKET), revision, first_key)
-                .await;
+        let response = scratch::count_keys_and_check_key_exists(
+            &scratch.join(CLIENT_SOCKET),
+            revision,
+            first_key,
+        )
+        .await;
         let why = match response {
             Ok(read) => return Ok(read),
             Err(why) => why,

@@ -26,7 +26,7 @@ impl EtcdClient {
     /// Records that this machine is taking a backup, if the record is still at `expected_revision`.
     /// Returns `None` if another machine changed the record first; otherwise returns the last
     /// verified backup, if any.
-    pub async fn claim_backup(
+    pub async fn try_acquire_backup_claim(
         &self,
         addresses: &BTreeSet<IpAddr>,
         taking: BackupInProgress,
@@ -50,7 +50,7 @@ impl EtcdClient {
 
     /// Removes this member's claim from the backup record, and records `last` as the newest backup
     /// if it is set.
-    pub async fn finish_backup(
+    pub async fn release_backup_claim(
         &self,
         addresses: &BTreeSet<IpAddr>,
         member: MemberId,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use etcd_client::{AlarmAction, AlarmType, Client, CompactionOptions, StatusResponse};
 use futures_util::future::join_all;
 use machine_plan::etcd_health::{
-    CLUSTER_WIDE_ALARM_MEMBER_ID, MemberStatus, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
+    CLUSTER_WIDE_ALARM_MEMBER_ID, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
+    ReportedEtcdMemberStatus,
 };
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
@@ -49,7 +50,7 @@ impl EtcdClient {
                 let read = Probe::Seen(());
                 return ObservedEtcdCluster {
                     members,
-                    alarms_left: alarms,
+                    stale_alarms: alarms,
                     read,
                     maintenance_lock,
                 };
@@ -66,7 +67,7 @@ impl EtcdClient {
         ObservedEtcdCluster {
             members,
             maintenance_lock: Probe::Unreadable(why.clone()),
-            alarms_left: Vec::new(),
+            stale_alarms: Vec::new(),
             read: Probe::Unreadable(why),
         }
     }
@@ -145,7 +146,7 @@ impl EtcdClient {
 
     /// Whether the member at `ip` has a leader and reports an alarm. Such a member serves requests
     /// but fails its health check.
-    pub async fn is_alarmed(&self, ip: IpAddr) -> bool {
+    pub async fn has_leader_and_active_alarm(&self, ip: IpAddr) -> bool {
         let Ok(mut client) = self.connect(ip).await else {
             return false;
         };
@@ -286,9 +287,9 @@ fn map_status<T>(
     }
 }
 
-fn convert_status(status: &StatusResponse) -> MemberStatus {
+fn convert_status(status: &StatusResponse) -> ReportedEtcdMemberStatus {
     let size = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
-    MemberStatus {
+    ReportedEtcdMemberStatus {
         version: status.version().to_owned(),
         db_bytes: size(status.db_size()),
         db_bytes_in_use: size(status.raft_used_db_size()),

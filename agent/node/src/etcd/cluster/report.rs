@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use machine_plan::backup::ObservedBackupRecord;
-use machine_plan::etcd_health::MemberStatus;
+use machine_plan::etcd_health::ReportedEtcdMemberStatus;
 use machine_plan::maintenance_lock::ObservedLock;
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::observed::Probe;
@@ -24,7 +24,7 @@ pub struct MembersReport {
     /// The alarms of current members.
     pub alarms: Vec<(MemberId, String)>,
     /// The status of each member that responded.
-    pub statuses: BTreeMap<MemberId, MemberStatus>,
+    pub statuses: BTreeMap<MemberId, ReportedEtcdMemberStatus>,
 }
 
 impl MembersReport {

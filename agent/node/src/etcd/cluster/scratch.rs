@@ -11,7 +11,7 @@ use super::connection::with_timeout;
 use crate::etcd::EtcdError;
 
 /// Returns the number of keys at `revision`, and whether `key` is among them.
-pub async fn count_keys_and_check_key(
+pub async fn count_keys_and_check_key_exists(
     socket: &Path,
     revision: i64,
     key: &str,

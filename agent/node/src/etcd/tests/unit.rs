@@ -272,12 +272,12 @@ mod real {
             force: false,
             done: false,
         });
-        discard.orders.etcd_runs = fixture.data().probe_in_use();
+        discard.orders.etcd_runs = fixture.data().probe_database_file_lock();
         assert_eq!(discard.orders.etcd_runs, Probe::Seen(()));
         let stopped = ["stop etcd.service", "remove /etc/etcd/etcd.env"];
         assert_eq!(fixture.plan_and_execute(&discard).await, stopped);
         assert_eq!(fixture.unit().await.active_state, "inactive");
-        assert_eq!(fixture.data().probe_in_use(), Probe::Absent);
+        assert_eq!(fixture.data().probe_database_file_lock(), Probe::Absent);
         // Without its environment file, the unit cannot be started.
         let refused = fixture.bench.systemd.start(ETCD_UNIT).await.unwrap_err();
         assert!(

@@ -19,7 +19,7 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 /// The fields of a pod that a drain reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct DrainPod {
+pub(super) struct PodDrainFields {
     metadata: Metadata,
     spec: Spec,
     status: Status,
@@ -82,7 +82,7 @@ struct Status {
     phase: String,
 }
 
-impl DrainPod {
+impl PodDrainFields {
     pub(super) fn to_planner_pod(&self) -> NodePod {
         let Self { metadata, spec, .. } = self;
         let controller = metadata
@@ -147,10 +147,13 @@ impl Toleration {
 pub(super) async fn list_on_node(
     client: &KubeClient,
     node: &str,
-) -> Result<Vec<DrainPod>, KubeError> {
+) -> Result<Vec<PodDrainFields>, KubeError> {
     let selector = percent_encode(&format!("spec.nodeName={node}"));
     let path = format!("/api/v1/pods?fieldSelector={selector}");
-    Ok(client.get::<ObjectList<DrainPod>>(&path).await?.items())
+    Ok(client
+        .get::<ObjectList<PodDrainFields>>(&path)
+        .await?
+        .items())
 }
 
 /// Requests a pod's eviction. A pod that no longer exists counts as evicted.

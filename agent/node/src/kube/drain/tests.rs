@@ -46,7 +46,7 @@ fn merge(into: &mut Value, change: Value) {
 }
 
 fn facts(change: Value) -> rules::NodePod {
-    serde_json::from_value::<pods::DrainPod>(pod(change))
+    serde_json::from_value::<pods::PodDrainFields>(pod(change))
         .unwrap()
         .to_planner_pod()
 }
@@ -259,13 +259,13 @@ async fn drain_set_to_hold_on_api_errors_reports_them_and_refused_evictions_as_b
     ] {
         drain.run_pass(&Ok(answers.client()), "cp1", &drop).await;
         assert_eq!(drain.status.held, held);
-        assert_eq!(drain.status.is_over(), held.is_empty());
+        assert_eq!(drain.status.is_finished_or_timed_out(), held.is_empty());
     }
 
     let mut drain = DrainSession::new(STRICT);
     let lone = api(vec![node("cp1", json!({}))], vec![vec![]]).await;
     drain.run_pass(&Ok(lone.client()), "cp1", &drop).await;
-    assert!(drain.status.is_over() && drain.status.held.is_empty());
+    assert!(drain.status.is_finished_or_timed_out() && drain.status.held.is_empty());
 }
 
 #[tokio::test]
@@ -275,7 +275,7 @@ async fn default_drain_retries_api_errors_and_is_blocked_by_refused_evictions() 
     let api = api(nodes, vec![vec![Value::Null], twice]).await;
     let mut drain = DrainSession::new(DEFAULT);
     drain.run_pass(&Ok(api.client()), "cp1", &drop).await;
-    assert!(!drain.status.is_over());
+    assert!(!drain.status.is_finished_or_timed_out());
     drain.run_pass(&Ok(api.client()), "cp1", &drop).await;
     assert_eq!(
         drain.status.held,
@@ -302,7 +302,7 @@ async fn drain_waits_for_volumes_to_detach_except_those_of_remaining_pods() {
     let mut drain = DrainSession::new(DEFAULT);
     drain.run_pass(&Ok(api.client()), "cp1", &drop).await;
     assert_eq!(drain.status.volumes, [name("attached"), name("in-use")]);
-    assert!(!drain.status.is_over());
+    assert!(!drain.status.is_finished_or_timed_out());
 }
 
 #[tokio::test]

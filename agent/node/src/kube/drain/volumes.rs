@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::pods::DrainPod;
+use super::pods::PodDrainFields;
 use crate::kube::{KubeClient, KubeError, node_path, percent_encode};
 
 /// Returns the volumes that are attached to the node or in use there, except the CSI volumes of `remaining` pods.
-pub(super) async fn list_awaiting_detach(
+pub(super) async fn list_volumes_awaiting_detach(
     client: &KubeClient,
     node: &str,
-    remaining: &[DrainPod],
+    remaining: &[PodDrainFields],
 ) -> Result<Vec<String>, KubeError> {
     let node: Value = client.get(&node_path(node)).await?;
     let list = |field: &str| node["status"][field].as_array().into_iter().flatten();
@@ -21,7 +21,7 @@ pub(super) async fn list_awaiting_detach(
         .filter_map(Value::as_str);
     let mut volumes: BTreeSet<_> = names.map(str::to_owned).collect();
     let running = remaining.iter().filter(|pod| !pod.is_finished());
-    for claim in running.flat_map(DrainPod::pvc_api_paths) {
+    for claim in running.flat_map(PodDrainFields::pvc_api_paths) {
         if volumes.is_empty() {
             break;
         }

@@ -18,11 +18,11 @@ fn lease_holder_must_match_the_whole_machine_name() {
 #[tokio::test]
 async fn wait_for_pods_to_stop_fails_early_if_kubelet_is_not_running() {
     use std::future::{pending, ready};
-    let why = wait_while_kubelet_runs(pending(), ready(()))
+    let why = wait_unless_kubelet_stops(pending(), ready(()))
         .await
         .unwrap_err();
     assert!(why.to_string().contains("kubelet"), "{why}");
-    wait_while_kubelet_runs(ready(Ok(())), ready(()))
+    wait_unless_kubelet_stops(ready(Ok(())), ready(()))
         .await
         .unwrap();
 }
@@ -31,9 +31,9 @@ async fn wait_for_pods_to_stop_fails_early_if_kubelet_is_not_running() {
 async fn detects_whether_a_local_port_is_open() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    assert!(is_localhost_port_open(port).await);
+    assert!(may_be_listening_on_localhost(port).await);
     drop(listener);
-    assert!(!is_localhost_port_open(port).await);
+    assert!(!may_be_listening_on_localhost(port).await);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::probe::{PROBE_TIMEOUT, probe_if, probe_timeout_message};
 use crate::{etcd, files};
 
 /// The results of querying the local and the remote etcd members.
-pub(super) struct EtcdResponses {
+pub(super) struct EtcdProbeResults {
     health: Probe<()>,
     report: MembersReport,
     existing_cluster: Option<String>,
@@ -18,7 +18,7 @@ pub(super) struct EtcdResponses {
     external_etcd: Probe<()>,
 }
 
-pub(super) async fn query_etcd_state(context: &ObserveContext<'_>) -> EtcdResponses {
+pub(super) async fn query_etcd_state(context: &ObserveContext<'_>) -> EtcdProbeResults {
     let (node, entry, desired) = (context.node, context.entry, context.desired);
     let address = context.facts.node_ip;
     let members = async {
@@ -51,7 +51,7 @@ pub(super) async fn query_etcd_state(context: &ObserveContext<'_>) -> EtcdRespon
     );
     let ((health, report), existing_cluster, slow_writes, external_etcd) =
         futures_util::join!(members, search, writes, machines);
-    EtcdResponses {
+    EtcdProbeResults {
         health,
         report,
         existing_cluster,
@@ -60,7 +60,7 @@ pub(super) async fn query_etcd_state(context: &ObserveContext<'_>) -> EtcdRespon
     }
 }
 
-impl EtcdResponses {
+impl EtcdProbeResults {
     pub(super) async fn into_observed(
         self,
         context: &ObserveContext<'_>,
@@ -82,17 +82,19 @@ impl EtcdResponses {
             health: self.health,
             listens: self.external_etcd,
             membership: probe_membership(&node.ledger),
-            quorum_recently_lost: history.quorum.recently_lost(&report.members),
+            quorum_recently_lost: history.quorum.was_quorum_recently_lost(&report.members),
             members: report.members,
-            alarms_left: report.stale_alarms,
+            stale_alarms: report.stale_alarms,
             alarms: report.alarms,
             told: report.statuses,
             defragmented: history.defragmented.recently_defragmented(),
-            leads_though_slow: history.slow_disk.should_wait(self.slow_writes.is_some()),
+            leads_though_slow: history
+                .slow_disk
+                .should_delay_transfer(self.slow_writes.is_some()),
             slow_writes: self.slow_writes,
             begun_elsewhere: self.existing_cluster,
             member_at_old_address: report.loopback_only,
-            keeps_leadership: history.virtual_ip.should_wait(holds_virtual_ip),
+            keeps_leadership: history.virtual_ip.should_delay_transfer(holds_virtual_ip),
             maintenance_lock: report.maintenance_lock,
             backups,
         }

@@ -15,17 +15,17 @@ use crate::upgrade::trial;
 use crate::{boot, facts, files};
 
 /// The results of querying systemd and the kernel.
-pub(super) struct HostResponses {
+pub(super) struct HostProbeResults {
     units: BTreeMap<String, Probe<ObservedUnit>>,
     routes: Probe<Vec<PodRoute>>,
 }
 
-pub(super) async fn query_units_and_routes(context: &ObserveContext<'_>) -> HostResponses {
+pub(super) async fn query_units_and_routes(context: &ObserveContext<'_>) -> HostProbeResults {
     let (units, routes) = futures_util::join!(
         query_units(context),
         with_probe_timeout(routes::observe_pod_routes())
     );
-    HostResponses { units, routes }
+    HostProbeResults { units, routes }
 }
 
 async fn query_units(context: &ObserveContext<'_>) -> BTreeMap<String, Probe<ObservedUnit>> {
@@ -43,19 +43,22 @@ async fn query_units(context: &ObserveContext<'_>) -> BTreeMap<String, Probe<Obs
     names.into_iter().zip(listed).map(with_inputs).collect()
 }
 
-impl HostResponses {
+impl HostProbeResults {
     pub(super) fn into_observed(
         mut self,
         context: &ObserveContext<'_>,
         holds_virtual_ip: bool,
     ) -> ObservedHost {
         let bundle = &context.entry.bundle;
-        volumes::invalidate_unit_if_volume_lost(&mut self.units, bundle.config.data_volumes());
+        volumes::force_mount_unit_rerun_if_volume_lost(
+            &mut self.units,
+            bundle.config.data_volumes(),
+        );
         let desired_paths = context.desired.files().map(|f| f.path.clone());
         let managed = MANAGED_PATH_PATTERNS
             .iter()
-            .flat_map(|pattern| files::expand_pattern(pattern));
-        let managed = managed.filter(|path| !files::is_foreign_hosts_toml(path));
+            .flat_map(|pattern| files::expand_path_glob(pattern));
+        let managed = managed.filter(|path| !files::is_unmanaged_containerd_hosts_toml(path));
         let paths: BTreeSet<String> = desired_paths.chain(managed).collect();
         let file = |path: String| {
             let observed = files::probe_digest_and_mode(&path);
@@ -74,7 +77,11 @@ impl HostResponses {
             holds_virtual_ip,
             files: paths.into_iter().map(file).collect(),
             pod_network: files::read_file_shared_with_addons(BRIDGE_CNI_CONFIG_FILE),
-            leaves: certs::observe_leaves(&context.desired.leaves, bundle, &context.node.leaves),
+            leaves: certs::observe_leaf_certificates(
+                &context.desired.leaves,
+                bundle,
+                &context.node.leaves,
+            ),
             units: self.units,
             routes: self.routes,
             file_systems: disk_space::observe_disk_space(),

@@ -17,11 +17,11 @@ use super::ObserveContext;
 use crate::files;
 use crate::kube::{endpoint, kubelet, kubelet_state, pods};
 use crate::network::proxy;
-use crate::paths::{note_path, unit_note_path};
+use crate::paths::{per_boot_note_path, unit_note_path};
 use crate::probe::probe_if;
 
 /// The results of querying the API servers.
-pub(super) struct KubeResponses {
+pub(super) struct KubeProbeResults {
     certificate: Probe<()>,
     api_server: Probe<()>,
     endpoint: Probe<()>,
@@ -32,7 +32,7 @@ pub(super) struct KubeResponses {
     serving_reported: BTreeMap<String, BTreeSet<String>>,
 }
 
-pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeResponses {
+pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbeResults {
     let (machine, entry) = (context.node, context.entry);
     let (role, name) = (context.desired.role, &context.desired.hostname);
     let folder = Path::new(kubelet::KUBELET_PKI_DIR);
@@ -58,7 +58,7 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeRespo
             machine.fetch_other_nodes(entry, name)
         ),
     );
-    KubeResponses {
+    KubeProbeResults {
         certificate,
         api_server,
         endpoint,
@@ -123,7 +123,7 @@ async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>
     (cluster, own)
 }
 
-impl KubeResponses {
+impl KubeProbeResults {
     pub(super) fn into_observed(
         self,
         context: &ObserveContext<'_>,
@@ -141,7 +141,7 @@ impl KubeResponses {
             let observed = host.units.get(unit.name);
             let inputs = observed.and_then(|observed| observed.seen()?.inputs.as_ref());
             inputs.is_some_and(|inputs| !inputs.starts_with(&unit.inputs))
-                && kubelet_state::will_reset_assignments(unit)
+                && kubelet_state::will_reset_cpu_or_memory_assignments(unit)
         });
         let address = context.facts.node_ip;
         ObservedKubernetes {
@@ -169,7 +169,7 @@ impl KubeResponses {
             } else {
                 KubeProxyRemnants::Nothing
             },
-            applied: files::read_per_boot_note(&note_path("applied")),
+            applied: files::read_per_boot_note(&per_boot_note_path("applied")),
             renewed: machine.last_restart.load(Ordering::Relaxed),
             static_pods: pods::static_pod_restart_counts(desired.pod_logs_dir(), &desired.hostname),
         }

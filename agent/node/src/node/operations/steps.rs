@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machine_plan::drain::DrainLimits;
 use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::observed::{ControlPlaneStopLevel, Probe};
+use machine_plan::observed::{Probe, StoppedControlPlanePods};
 use machine_plan::render::etcd_peer_url;
 use machine_plan::stable_text::operation_ended_message;
 
@@ -98,7 +98,7 @@ impl Node {
         &self,
         entry: &ConfigEntry,
         id: &str,
-        pods: ControlPlaneStopLevel,
+        pods: StoppedControlPlanePods,
         manifests: &[String],
     ) -> Result<(), NodeError> {
         self.operations.step(id, |_| ())?;
@@ -107,7 +107,7 @@ impl Node {
             manifests
                 .iter()
                 .try_for_each(|path| files::remove_if_present(path))?;
-            if pods == ControlPlaneStopLevel::ApiServer {
+            if pods == StoppedControlPlanePods::ApiServer {
                 return retire::wait_for_api_server_exit(&KubeApi::default(), &access).await;
             }
             retire::wait_for_controllers_exit().await?;
@@ -130,7 +130,7 @@ impl Node {
         };
         self.report_failure(
             "control plane",
-            retire::wait_while_kubelet_runs(ended, kubelet_stopped).await,
+            retire::wait_unless_kubelet_stops(ended, kubelet_stopped).await,
         );
         self.operations.step(id, |open| open.retire = pods)
     }
@@ -177,10 +177,7 @@ impl Node {
             self.prepare_next_boot(&operation, "start").await?;
             self.report_failure("virtual IP", virtual_ip::hand_over_virtual_ip(config).await);
             if operation.verb.leaves_etcd_cluster() && config.role().is_kubernetes_node() {
-                self.report_failure(
-                    "node",
-                    reset::node::mark_or_delete_own_node(entry, id).await,
-                );
+                self.report_failure("node", reset::node::deregister_own_node(entry, id).await);
             }
             match operation.verb {
                 MachineOperationKind::Shutdown => logind::power_off(&self.systemd).await?,

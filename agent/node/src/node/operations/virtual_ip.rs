@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use machine_config::MachineConfig;
-use machine_plan::render::releasing_vip_set_name;
+use machine_plan::render::nft_set_name_for_draining_vips;
 use tokio::process::Command;
 
 use crate::files;
@@ -72,7 +72,7 @@ pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), H
 /// Makes the firewall drop new connections to this address until the entry expires.
 async fn block_new_connections(address: IpAddr) -> Result<(), ()> {
     let element = format!("{{ {address} timeout {BLOCK_EXPIRY} }}");
-    let set = releasing_vip_set_name(address.is_ipv4());
+    let set = nft_set_name_for_draining_vips(address.is_ipv4());
     let args = ["add", "element", "inet", "machined", set, &element];
     let mut nft = Command::new("/usr/sbin/nft");
     nft.args(args).env_clear().kill_on_drop(true);

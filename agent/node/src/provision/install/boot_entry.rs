@@ -22,12 +22,12 @@ type MountStamp = [u8; 10];
 
 /// Makes the firmware boot the first of a machine's system disks next. Returns `false` if there are
 /// no EFI variables or the attempts for this disk are used up.
-pub async fn redirect_boot(disks: &[&Disk]) -> anyhow::Result<bool> {
+pub async fn try_set_next_boot_to_installed_disk(disks: &[&Disk]) -> anyhow::Result<bool> {
     let Some(first) = disks.first().filter(|_| firmware::has_variables()) else {
         return Ok(false);
     };
     let mounts = match first.partition("state") {
-        Some(part) => read_mount_stamp(Path::new(&part.path))?,
+        Some(part) => read_last_mount_stamp(Path::new(&part.path))?,
         // The state partition is created when the machine first boots from the disk.
         None => MountStamp::default(),
     };
@@ -41,7 +41,7 @@ pub async fn redirect_boot(disks: &[&Disk]) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-pub(super) fn read_mount_stamp(state: &Path) -> anyhow::Result<MountStamp> {
+pub(super) fn read_last_mount_stamp(state: &Path) -> anyhow::Result<MountStamp> {
     let mut mounts = MountStamp::default();
     File::open(state)
         .and_then(|file| file.read_exact_at(&mut mounts, MOUNT_STAMP_OFFSET))

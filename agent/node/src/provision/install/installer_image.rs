@@ -24,7 +24,7 @@ pub fn install_source_paths(dir: &Path) -> Option<InstallSource> {
 
 /// Reads the settings that the operator embedded in the installer image. A disk image has its own
 /// settings area, which takes precedence over the area in its kernel image.
-pub fn read_operator_settings(dir: &Path) -> anyhow::Result<InstallerData> {
+pub fn read_embedded_installer_settings(dir: &Path) -> anyhow::Result<InstallerData> {
     let mut last = InstallerData::default();
     for name in ["operator.boot", "operator.disk"] {
         let path: PathBuf = dir.join(name);
@@ -68,7 +68,7 @@ mod tests {
     fn missing_installer_image_is_no_error_but_unknown_settings_format_is() {
         assert!(install_source_paths(Path::new("/nowhere")).is_none());
         assert!(
-            read_operator_settings(Path::new("/nowhere"))
+            read_embedded_installer_settings(Path::new("/nowhere"))
                 .unwrap()
                 .machines
                 .is_empty()
@@ -77,7 +77,7 @@ mod tests {
         assert!(install_source_paths(folder.path()).is_some());
         crate::durable::write_atomically(&folder.path().join("operator.disk"), b"other", 0o600)
             .unwrap();
-        let message = read_operator_settings(folder.path())
+        let message = read_embedded_installer_settings(folder.path())
             .unwrap_err()
             .to_string();
         assert!(message.contains("unsupported format version"), "{message}");

@@ -10,8 +10,10 @@ use anyhow::{Context, ensure};
 use machine_plan::disks::{Disk, DiskContents};
 use machine_plan::layout::{ESP_NAME, SystemVolume};
 use machine_plan::minor_versions::OsImageVersions;
-use machine_plan::mirror::assembly::{AssemblyPlan, plan_assembly};
-use machine_plan::reinstall::{REINSTALL_STEPS, RecordedOsVersions, ReinstallStep, has_raid_state};
+use machine_plan::mirror::assembly::{RaidAssemblyPlan, plan_assembly};
+use machine_plan::reinstall::{
+    REINSTALL_STEPS, RecordedOsVersions, ReinstallStep, state_partition_is_raid_member,
+};
 
 use super::layout::{PartitionOffsets, PartitionSpec};
 use super::write::{self, InstallSource};
@@ -22,7 +24,7 @@ use crate::ledger::Ledger;
 use crate::paths;
 use crate::storage::disks::boot_block::clear_boot_block;
 use crate::storage::disks::table::{self, PartitionEntry};
-use crate::storage::mirror::assembly::FoundMirror;
+use crate::storage::mirror::assembly::DiscoveredMirrorDisks;
 use crate::storage::{disks, raid};
 use crate::upgrade::release::{self, EMPTY_SLOT_NAME};
 
@@ -176,7 +178,7 @@ pub(super) fn check_stored_config(
                 .kubernetes
                 .contains(&config.configured_kubernetes_version().minor())
         })
-        .and_then(|own_image| pins.version_mismatch(config, own_image));
+        .and_then(|own_image| pins.kubernetes_version_mismatch(config, own_image));
     if let Some(mismatch) = mismatch {
         anyhow::bail!(
             "the OS version on the installer image does not support the config on the disk: {}",
@@ -195,7 +197,7 @@ pub(super) fn check_stored_config(
 pub struct ExistingInstallation {
     /// The disk on which the OS is reinstalled. On a mirror, a disk with the current data.
     pub disk: Disk,
-    mirror: Option<(FoundMirror, AssemblyPlan)>,
+    mirror: Option<(DiscoveredMirrorDisks, RaidAssemblyPlan)>,
 }
 
 impl ExistingInstallation {
@@ -209,11 +211,11 @@ impl ExistingInstallation {
         let Some(&preferred) = preferred else {
             return Ok(None);
         };
-        if !disks.iter().copied().any(has_raid_state) {
+        if !disks.iter().copied().any(state_partition_is_raid_member) {
             let disk = preferred.clone();
             return Ok(Some(Self { disk, mirror: None }));
         }
-        let found = FoundMirror::wait_for_disks(Path::new(&preferred.path)).await?;
+        let found = DiscoveredMirrorDisks::wait_for_disks(Path::new(&preferred.path)).await?;
         let plan = plan_assembly(&found.disks, &found.record)?;
         let disk = plan.state[0].clone();
         let mirror = Some((found, plan));
@@ -248,8 +250,10 @@ impl ExistingInstallation {
 
     /// Reads the result of the last upgrade from the state volume. Returns an empty history if the
     /// volume is unreadable.
-    pub async fn slot_history(&self) -> RecordedOsVersions {
-        let read = self.read_state(|var| Ok(release::slot_history(var))).await;
+    pub async fn read_recorded_os_versions(&self) -> RecordedOsVersions {
+        let read = self
+            .read_state(|var| Ok(release::read_recorded_os_versions(var)))
+            .await;
         read.inspect_err(|error| {
             tracing::warn!("cannot read the result of the last OS upgrade from the installed disk's state partition: {error:#}")
         })

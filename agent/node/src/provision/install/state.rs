@@ -19,14 +19,14 @@ const MOUNT_POINT: &str = "/run/machined/state";
 /// The files that a machine without a config has written, and that its new state volume needs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct CarriedFiles {
+pub struct PreInstallFiles {
     /// The seed's network config. A machine that has a config does not read the seed again.
     seed_network: Option<String>,
     /// The audit log, which records who sent the config.
     audit_log: Option<String>,
 }
 
-impl CarriedFiles {
+impl PreInstallFiles {
     /// Reads the files from the running system.
     pub fn read() -> Self {
         Self {
@@ -41,7 +41,7 @@ impl CarriedFiles {
 pub fn store_first_config(
     partition: &Path,
     accepted: ConfigSubmission,
-    carried: &CarriedFiles,
+    carried: &PreInstallFiles,
 ) -> anyhow::Result<Option<String>> {
     let runs_etcd = accepted.bundle.config.has_etcd_member();
     with_mounted_state(partition, MountFlags::empty(), |mount_point| {
@@ -86,7 +86,7 @@ pub fn with_mounted_state<T>(
 pub fn write_initial_state(
     var: &Path,
     accepted: ConfigSubmission,
-    carried: &CarriedFiles,
+    carried: &PreInstallFiles,
 ) -> anyhow::Result<()> {
     let dir = paths::path_under_state_mount(var, paths::STATE_DIR);
     durable::make_directories(&var.join("lib"))

@@ -31,7 +31,7 @@ fn kept_os_version_is_the_new_one_if_the_trial_passed_and_the_old_one_if_it_fail
             0o600,
         )
         .unwrap();
-        let history = crate::upgrade::release::slot_history(var.path());
+        let history = crate::upgrade::release::read_recorded_os_versions(var.path());
         assert_eq!(history.kept, kept.map(|kept| kept.parse().unwrap()));
     }
 }
@@ -56,7 +56,7 @@ fn reinstall_rejects_unreadable_stored_config_or_incompatible_kubernetes_version
         Ok(Vec::new()),
         "the disk has no config"
     );
-    state::write_initial_state(var.path(), accepted(), &CarriedFiles::default()).unwrap();
+    state::write_initial_state(var.path(), accepted(), &PreInstallFiles::default()).unwrap();
     let minor = accepted()
         .bundle
         .config
@@ -233,7 +233,8 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
                 .unwrap();
             if steps > 3 {
                 self.with_state(|var| {
-                    state::write_initial_state(var, accepted(), &CarriedFiles::default()).unwrap()
+                    state::write_initial_state(var, accepted(), &PreInstallFiles::default())
+                        .unwrap()
                 });
             }
             if steps > 5 {
@@ -468,11 +469,11 @@ size=8MiB, name=state
         File::create(&state).unwrap().set_len(16 << 20).unwrap();
         run("mkfs.ext4", &["-q", path_str(&state)]);
         std::fs::create_dir(&place).unwrap();
-        let mut last = boot_entry::read_mount_stamp(&state).unwrap();
+        let mut last = boot_entry::read_last_mount_stamp(&state).unwrap();
         for _ in 0..2 {
             run("mount", &["-o", "loop", path_str(&state), path_str(&place)]);
             run("umount", &[path_str(&place)]);
-            let now = boot_entry::read_mount_stamp(&state).unwrap();
+            let now = boot_entry::read_last_mount_stamp(&state).unwrap();
             assert_ne!(std::mem::replace(&mut last, now), now);
         }
     }

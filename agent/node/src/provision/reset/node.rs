@@ -41,7 +41,7 @@ pub enum DeregisterError {
 
 /// Annotates this machine's Node as reset. A control plane machine also deletes the Node, through
 /// another machine's API server.
-pub(crate) async fn mark_or_delete_own_node(
+pub(crate) async fn deregister_own_node(
     entry: &ConfigEntry,
     operation_id: &str,
 ) -> Result<(), NodeStillRegistered> {
@@ -59,7 +59,7 @@ pub(crate) async fn mark_or_delete_own_node(
             .patch(&node_path(name), PatchType::Merge, &patch)
             .await
         {
-            Ok(()) if deletes => delete_reset_node(&client, name, operation_id).await,
+            Ok(()) if deletes => delete_node_if_marked_reset(&client, name, operation_id).await,
             marked => ignore_not_found(marked),
         }
     };
@@ -74,7 +74,7 @@ pub(crate) async fn mark_or_delete_own_node(
 
 /// Deletes a Node only if this reset operation annotated it. A newer Node with the same name is
 /// never deleted.
-pub async fn delete_reset_node(
+pub async fn delete_node_if_marked_reset(
     client: &KubeClient,
     name: &str,
     operation_id: &str,

@@ -10,7 +10,7 @@ use rustix::mount::MountFlags;
 
 use super::wipe::log_progress;
 use crate::conditions::{Condition, ConditionKind};
-use crate::paths::note_path;
+use crate::paths::per_boot_note_path;
 use crate::provision::install::state;
 use crate::{durable, files};
 
@@ -44,11 +44,11 @@ impl SkippedDisks {
 }
 
 /// Returns the condition for the last reset, if it skipped a disk. The condition lasts until the next boot.
-pub fn not_wiped_condition() -> Option<Condition> {
-    take_stored_condition(&Path::new("/var/lib").join(FILE), &note_path(FILE))
+pub fn disks_not_wiped_condition() -> Option<Condition> {
+    take_skipped_disks_condition(&Path::new("/var/lib").join(FILE), &per_boot_note_path(FILE))
 }
 
-pub(super) fn take_stored_condition(stored: &Path, this_boot: &Path) -> Option<Condition> {
+pub(super) fn take_skipped_disks_condition(stored: &Path, this_boot: &Path) -> Option<Condition> {
     let list =
         files::read_per_boot_note(stored).or_else(|| files::read_per_boot_note(this_boot))?;
     // If either step fails, the condition comes back after the next boot.

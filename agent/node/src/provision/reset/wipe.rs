@@ -47,7 +47,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The disks of a mirror that a wipe of its arrays does not reach.
 #[derive(Debug, Default)]
-pub(crate) struct OutdatedDisks {
+pub(crate) struct OutOfSyncMirrorDisks {
     /// The attached disks that are not members of a volume's array.
     pub attached: Vec<(Disk, SystemVolume)>,
     /// The descriptions of the disks that are not attached.
@@ -86,7 +86,7 @@ async fn is_wipe_pending(volumes: &SystemVolumes) -> anyhow::Result<bool> {
 /// Wipes the volumes if a reset has marked any of their disks.
 pub(crate) async fn run_pending_wipe(
     volumes: &SystemVolumes,
-    outdated: &OutdatedDisks,
+    outdated: &OutOfSyncMirrorDisks,
 ) -> anyhow::Result<()> {
     if !is_wipe_pending(volumes).await? {
         return Ok(());
@@ -123,7 +123,7 @@ pub(crate) async fn run_pending_wipe(
     })
     .await;
     log_progress("done");
-    if cmdline::has_config_arguments() {
+    if cmdline::has_arguments_from_machine_config() {
         log_progress("rebooting to drop the kernel arguments of the previous config");
         return Err(programs::force_reboot().await);
     }
@@ -172,7 +172,7 @@ async fn find_extra_disks(wipe: &ExtraWipeTargets, not_wiped: &mut SkippedDisks)
 
 fn plan_steps(
     volumes: &SystemVolumes,
-    outdated: &OutdatedDisks,
+    outdated: &OutOfSyncMirrorDisks,
     wipe: &ExtraWipeTargets,
     extra_disks: &[Disk],
 ) -> Vec<WipeStep> {

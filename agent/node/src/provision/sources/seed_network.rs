@@ -68,7 +68,7 @@ async fn apply(network: &NetworkSettings) -> anyhow::Result<bool> {
     let wanted = render::network_files(network);
     let existing = RENDERED_FILE_PATTERNS
         .iter()
-        .flat_map(|pattern| files::expand_pattern(pattern));
+        .flat_map(|pattern| files::expand_path_glob(pattern));
     let mut stale: BTreeSet<String> = existing.filter(|path| Path::new(path).exists()).collect();
     let mut changed = false;
     for file in &wanted {

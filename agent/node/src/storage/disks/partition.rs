@@ -56,7 +56,7 @@ pub async fn register_partitions(disk: &Path) -> anyhow::Result<Vec<PartitionEnt
     } in &entries
     {
         anyhow::ensure!(
-            kernel_extent(node)
+            partition_extent_from_sysfs(node)
                 == Some(PartitionExtent {
                     start: *start,
                     size: *size
@@ -69,7 +69,7 @@ pub async fn register_partitions(disk: &Path) -> anyhow::Result<Vec<PartitionEnt
 }
 
 /// Returns a partition's position as the kernel knows it.
-pub fn kernel_extent(partition: &Path) -> Option<PartitionExtent> {
+pub fn partition_extent_from_sysfs(partition: &Path) -> Option<PartitionExtent> {
     let in_sysfs = Path::new("/sys/class/block").join(partition.file_name()?);
     let bytes = |name: &str| {
         let sectors = std::fs::read_to_string(in_sysfs.join(name)).ok()?;

@@ -38,7 +38,7 @@ pub struct PartitionEntry {
 
 /// What happens to the data on a disk that gets a new partition table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExistingData {
+pub enum ExistingDataPolicy {
     /// The data stays, and the disk may be in use.
     Keep,
     /// The signatures of file systems and arrays are erased.
@@ -49,7 +49,7 @@ pub enum ExistingData {
 pub async fn write_partitions(
     disk: &Path,
     entries: &[PartitionEntry],
-    existing: ExistingData,
+    existing: ExistingDataPolicy,
 ) -> anyhow::Result<()> {
     let path = disk.display().to_string();
     let sector = std::fs::File::open(disk)
@@ -71,13 +71,13 @@ pub async fn write_partitions(
         script.push('\n');
     }
     let options: &[&str] = match existing {
-        ExistingData::Keep => &[
+        ExistingDataPolicy::Keep => &[
             "--wipe=never",
             "--wipe-partitions=never",
             "--no-reread",
             "--no-tell-kernel",
         ],
-        ExistingData::Erase => &["--wipe=always", "--wipe-partitions=always"],
+        ExistingDataPolicy::Erase => &["--wipe=always", "--wipe-partitions=always"],
     };
     let args = [&["--quiet", "--lock"], options, &[&path]].concat();
     programs::run("sfdisk", &args, &script, SFDISK_TIMEOUT)

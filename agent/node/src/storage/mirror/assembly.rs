@@ -9,10 +9,10 @@ use machine_plan::disks::Disk;
 use machine_plan::layout::SystemVolume;
 use machine_plan::mirror::MirrorId;
 use machine_plan::mirror::assembly::{
-    AssemblyPlan, has_all_expected_disks, record_from_attached_disks,
+    RaidAssemblyPlan, has_all_expected_disks, record_from_attached_disks,
 };
 use machine_plan::mirror::record::MirrorRecord;
-use machine_plan::mirror::superblock::InspectedDisk;
+use machine_plan::mirror::superblock::DiskWithSuperblocks;
 
 use super::record;
 use crate::boot;
@@ -23,12 +23,12 @@ use crate::storage::{disks, raid};
 const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The attached disks, and the firmware's record of the mirror that is to be started.
-pub(crate) struct FoundMirror {
-    pub disks: Vec<InspectedDisk>,
+pub(crate) struct DiscoveredMirrorDisks {
+    pub disks: Vec<DiskWithSuperblocks>,
     pub record: MirrorRecord,
 }
 
-impl FoundMirror {
+impl DiscoveredMirrorDisks {
     /// Lists the disks now. `known` is any disk of the mirror, and comes first in the list.
     pub async fn list(known: &Path) -> anyhow::Result<Self> {
         let mut all = disks::list_disks_without_probing().await?;
@@ -70,7 +70,7 @@ impl FoundMirror {
 
     /// Starts both arrays. The record is stored first, so that a disk that is left out is known to
     /// be outdated before the first write.
-    pub async fn start_arrays(&self, plan: &AssemblyPlan) -> anyhow::Result<()> {
+    pub async fn start_arrays(&self, plan: &RaidAssemblyPlan) -> anyhow::Result<()> {
         raid::stop_arrays().await?;
         record::store(&plan.updated_record(&self.record));
         for volume in SystemVolume::ALL {
@@ -83,7 +83,7 @@ impl FoundMirror {
 }
 
 /// Reads the superblocks of the disks that belong to the mirror. Other disks are not opened.
-pub(super) async fn inspect_disks(all: Vec<Disk>, mirror: &MirrorId) -> Vec<InspectedDisk> {
+pub(super) async fn inspect_disks(all: Vec<Disk>, mirror: &MirrorId) -> Vec<DiskWithSuperblocks> {
     let mut inspected = Vec::new();
     for disk in all {
         let mut superblocks = BTreeMap::new();
@@ -93,7 +93,7 @@ pub(super) async fn inspect_disks(all: Vec<Disk>, mirror: &MirrorId) -> Vec<Insp
                 superblocks.extend(found.map(|superblock| (volume, superblock)));
             }
         }
-        inspected.push(InspectedDisk { disk, superblocks });
+        inspected.push(DiskWithSuperblocks { disk, superblocks });
     }
     inspected
 }

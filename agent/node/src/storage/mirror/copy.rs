@@ -22,12 +22,12 @@ const VERITY_BLOCK_SIZE: u64 = 4096;
 
 /// A copy of the OS that lacks only the target's boot block.
 #[must_use = "the target does not boot until `make_bootable` is called"]
-pub(crate) struct UnbootableCopy {
+pub(crate) struct OsCopyWithoutBootBlock {
     source_esp: PartitionEntry,
     target_esp: PartitionEntry,
 }
 
-impl UnbootableCopy {
+impl OsCopyWithoutBootBlock {
     /// Copies the boot block.
     pub fn make_bootable(self) -> anyhow::Result<()> {
         let range = 0..BOOT_BLOCK_SIZE as u64;
@@ -37,7 +37,10 @@ impl UnbootableCopy {
 
 /// Copies everything but the boot block, and gives the target's partitions the source's names. The
 /// source's EFI system partition must not be mounted.
-pub(crate) async fn copy_os(source: &Path, target: &Path) -> anyhow::Result<UnbootableCopy> {
+pub(crate) async fn copy_os(
+    source: &Path,
+    target: &Path,
+) -> anyhow::Result<OsCopyWithoutBootBlock> {
     let (from, to) = (
         table::read_partitions(source).await?,
         table::read_partitions(target).await?,
@@ -67,7 +70,7 @@ pub(crate) async fn copy_os(source: &Path, target: &Path) -> anyhow::Result<Unbo
         }
     }
     register_partitions(target).await?;
-    Ok(UnbootableCopy {
+    Ok(OsCopyWithoutBootBlock {
         source_esp: source_esp.clone(),
         target_esp: target_esp.clone(),
     })

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::Context;
 use machine_plan::disks::Disk;
 use machine_plan::layout::SystemVolume;
-use machine_plan::mirror::rebuild::{MirrorObservation, RebuildPlan, RebuildSelectors};
-use machine_plan::mirror::status::{ArrayMember, MemberState, ObservedArray};
+use machine_plan::mirror::rebuild::{MirrorObservation, RebuildDiskSelectors, RebuildPlan};
+use machine_plan::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
 use machine_plan::render::MIRROR_SELECTORS_FILE;
 
 use super::assembly::inspect_disks;
@@ -43,7 +43,7 @@ struct PolledState {
     period: u64,
     /// The number of disks that have been attached for too short a time to be used.
     new_disks: usize,
-    selectors: RebuildSelectors,
+    selectors: RebuildDiskSelectors,
     request: Option<String>,
 }
 
@@ -64,7 +64,9 @@ impl PolledState {
             let numbers = devices.map(|device| device.path().join("diskseq"));
             state.devices = numbers.flat_map(std::fs::read_to_string).collect();
             state.period = boot::uptime().as_secs() / RELIST_INTERVAL.as_secs();
-            state.new_disks = observed.history.count_new_disks(observed.uptime);
+            state.new_disks = observed
+                .history
+                .count_recently_attached_disks(observed.uptime);
         }
         state
     }
@@ -73,12 +75,13 @@ impl PolledState {
 /// Runs `machined-mirror.service`. Returns only on an error, after which systemd restarts it.
 pub async fn run_mirror_monitor() -> anyhow::Result<()> {
     let mut observed = MirrorObservation {
-        record: record::load_running().context("the mirror's arrays have not been started")?,
+        record: record::load_for_current_boot()
+            .context("the mirror's arrays have not been started")?,
         arrays: Vec::new(),
         disks: Vec::new(),
         required_bytes: u64::MAX,
         uptime: Duration::ZERO,
-        selectors: RebuildSelectors::default(),
+        selectors: RebuildDiskSelectors::default(),
         history: read_json(&runtime_file(HISTORY_FILE)).unwrap_or_default(),
     };
     let mut handled = None;
@@ -156,8 +159,8 @@ async fn release_failed_members(observed: &mut MirrorObservation) -> anyhow::Res
         observed.history.record_failure(&disk);
     }
     for array in &observed.arrays {
-        let failed = array.count(MemberState::Faulty) + array.count(MemberState::Detached);
-        if failed > 0 && array.count(MemberState::InSync) > 0 {
+        let failed = array.count(RaidMemberState::Faulty) + array.count(RaidMemberState::Detached);
+        if failed > 0 && array.count(RaidMemberState::InSync) > 0 {
             raid::remove_failed_members(array.volume).await?;
         }
     }
@@ -169,7 +172,7 @@ async fn list_disks(observed: &mut MirrorObservation, polled: &PolledState) -> a
     let all = if observed.arrays.iter().all(ObservedArray::is_redundant) {
         disks::list_disks_without_probing().await?
     } else {
-        disks::list_disks_beside_pods().await?
+        disks::list_disks_marking_pod_volumes_in_use().await?
     };
     observed.disks = inspect_disks(all, &observed.record.mirror).await;
     observed
@@ -177,11 +180,12 @@ async fn list_disks(observed: &mut MirrorObservation, polled: &PolledState) -> a
         .record_attached_disks(&observed.disks, observed.uptime);
     observed.arrays = raid::observe_arrays();
     let members = observed.arrays.iter().flat_map(|array| &array.members);
-    let extents = members.filter_map(|member| disks::kernel_extent(Path::new(&member.partition)));
+    let extents = members
+        .filter_map(|member| disks::partition_extent_from_sysfs(Path::new(&member.partition)));
     let end = extents.map(|extent| extent.start + extent.size).max();
     observed.required_bytes = end.map_or(u64::MAX, |end| end + TABLE_BYTES);
     let resolve = |all: &[_]| all.iter().map(disks::resolve_selector_path).collect();
-    observed.selectors = RebuildSelectors {
+    observed.selectors = RebuildDiskSelectors {
         system: resolve(&polled.selectors.system),
         volumes: resolve(&polled.selectors.volumes),
     };
@@ -235,7 +239,8 @@ async fn rebuild(plan: &RebuildPlan) -> anyhow::Result<()> {
 async fn evict_members_of_other_disks(disk: &Disk) -> anyhow::Result<()> {
     for array in raid::observe_arrays() {
         let is_own = |member: &ArrayMember| disk.has_partition_device(&member.partition);
-        let has_data = |member: &ArrayMember| is_own(member) && member.state == MemberState::InSync;
+        let has_data =
+            |member: &ArrayMember| is_own(member) && member.state == RaidMemberState::InSync;
         if !array.members.iter().any(has_data) {
             continue;
         }

@@ -24,7 +24,7 @@ pub(super) fn load(mirror: &MirrorId) -> MirrorRecord {
 }
 
 /// Returns the record with which the arrays were started in this boot.
-pub(super) fn load_running() -> Option<MirrorRecord> {
+pub(super) fn load_for_current_boot() -> Option<MirrorRecord> {
     read_json(&runtime_file(RECORD_FILE))
 }
 

@@ -33,7 +33,7 @@ const SECOND_MOUNT_POINT: &str = "/run/machined/second-esp";
 const KERNEL_IMAGE_DIRS: [&str; 2] = ["EFI/Linux", "EFI/machined"];
 
 /// The directory in which the boot loader finds kernel images without a boot entry.
-pub const AUTO_DISCOVERED_DIR: &str = "EFI/Linux/";
+pub const AUTO_DISCOVERED_KERNEL_DIR: &str = "EFI/Linux/";
 
 /// The offset of the sector size field in the FAT boot sector.
 const SECTOR_SIZE_OFFSET: u64 = 11;
@@ -60,7 +60,7 @@ impl MountedEsp {
     }
 
     /// Mounts another ESP beside the one that [`Self::mount`] has mounted.
-    pub async fn mount_second(device: &Path) -> anyhow::Result<Self> {
+    pub async fn mount_second_esp(device: &Path) -> anyhow::Result<Self> {
         Self::mount_at(device, SECOND_MOUNT_POINT).await
     }
 
@@ -86,7 +86,7 @@ impl MountedEsp {
 
     /// Runs `work` without synchronous writes, for copying large files. `work` must sync
     /// explicitly.
-    pub fn without_sync_writes(
+    pub fn run_with_buffered_writes(
         &self,
         work: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
@@ -274,12 +274,12 @@ pub(crate) mod tests {
     use super::*;
 
     /// Writes a minimal kernel image that contains only a command line.
-    pub(crate) fn image(root: &Path, arguments: &str) {
-        image_at(root, "EFI/Linux/machined-1.efi", arguments);
+    pub(crate) fn write_test_kernel_image(root: &Path, arguments: &str) {
+        write_test_kernel_image_at(root, "EFI/Linux/machined-1.efi", arguments);
     }
 
-    /// Like [`image`], at the given path.
-    pub(crate) fn image_at(root: &Path, path: &str, arguments: &str) {
+    /// Like [`write_test_kernel_image`], at the given path.
+    pub(crate) fn write_test_kernel_image_at(root: &Path, path: &str, arguments: &str) {
         let mut bytes = vec![0; 0x40];
         bytes[0x3c] = 0x40;
         bytes.extend(b"PE\0\0\x64\x86\x02\0");
@@ -328,7 +328,7 @@ pub(crate) mod tests {
     fn finds_kernel_image_by_usrhash_and_ignores_invalid_files() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        image(root, "usrhash=0 quiet");
+        write_test_kernel_image(root, "usrhash=0 quiet");
         let found = find_kernel_image(root, "0").unwrap();
         assert_eq!(found.path, "EFI/Linux/machined-1.efi");
         assert_eq!(found.arguments, "usrhash=0 quiet");

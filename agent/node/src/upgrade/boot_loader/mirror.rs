@@ -15,7 +15,7 @@ use crate::storage::disks::drop_page_cache;
 /// Makes `target` boot the same system as `source`.
 pub fn copy_boot_partition(source: &MountedEsp, target: &MountedEsp) -> anyhow::Result<()> {
     let (from, to) = (source.mount_point(), target.mount_point());
-    target.without_sync_writes(|| copy_missing_images(from, to))?;
+    target.run_with_buffered_writes(|| copy_missing_images(from, to))?;
     copy_entries_and_remove_old_images(from, to)
 }
 
@@ -92,11 +92,11 @@ fn apply_changes(root: &Path, changes: &[BootEntryChange]) -> anyhow::Result<()>
 }
 
 /// Returns the dm-verity root hash of the system that the boot partition at `root` boots next.
-pub fn next_usr_hash(root: &Path) -> anyhow::Result<String> {
+pub fn next_boot_usr_verity_hash(root: &Path) -> anyhow::Result<String> {
     let entries = list_and_repair_entries(root)?;
     let is_next = |image: &esp::KernelImage| match next_entry_to_boot(&entries) {
         Some(entry) => image.path == entry.target.image,
-        None => image.path.starts_with(esp::AUTO_DISCOVERED_DIR),
+        None => image.path.starts_with(esp::AUTO_DISCOVERED_KERNEL_DIR),
     };
     let image = esp::list_kernel_images(root).into_iter().find(is_next);
     let hash = image.and_then(|image| esp::usr_hash(&image.arguments).map(str::to_owned));

@@ -59,7 +59,7 @@ impl BootPartitions {
     /// second disk fails, it is taken out of the mirror, so that it counts as outdated.
     pub async fn copy_to_mirror(&self) -> anyhow::Result<()> {
         for other in &self.disks[1..] {
-            let copied = MountedEsp::mount_second(&other.esp)
+            let copied = MountedEsp::mount_second_esp(&other.esp)
                 .await
                 .and_then(|second| mirror::copy_boot_partition(&self.first, &second));
             if let (Err(error), Some(member)) = (copied, &other.state_member) {

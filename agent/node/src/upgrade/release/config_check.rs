@@ -167,14 +167,14 @@ fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<ConfigEntry>>> {
     let next_boot = generations.map(|(generation, _)| generation.number).max();
     let other = next_boot.filter(|number| *number != current.generation.number);
     let other = other
-        .map(|number| ledger.generation_or_newest(number))
+        .map(|number| ledger.generation_or_newest_if_zero(number))
         .transpose()?;
     Ok([current].into_iter().chain(other).collect())
 }
 
 /// Implements `machined accepts`: reads a config from standard input and prints the problems that
 /// this version finds in it.
-pub fn run_accepts_command() -> anyhow::Result<()> {
+pub fn run_config_compatibility_check() -> anyhow::Result<()> {
     let mut text = Vec::new();
     std::io::stdin()
         .lock()
@@ -227,7 +227,7 @@ fn find_problems(
         ),
         None => pins,
     };
-    let mismatch = own.and_then(|own| pins.version_mismatch(&config, own));
+    let mismatch = own.and_then(|own| pins.kubernetes_version_mismatch(&config, own));
     mismatch
         .map(|mismatch| {
             format!(

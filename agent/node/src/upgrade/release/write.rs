@@ -12,7 +12,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use data_encoding::HEXLOWER;
-use machine_plan::boot_entries::{self, BootEntry, BootTarget, ReachablePeers};
+use machine_plan::boot_entries::{self, BootEntry, BootTarget, GatewayAndPeerReachability};
 use machine_plan::release::{ReleaseManifest, ReleasePart};
 use rustix::fs::{Advice, fadvise, statvfs};
 use sha2::{Digest, Sha256};
@@ -100,7 +100,7 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
     for (part, _, partition) in &inactive {
         copy_and_verify(dir, part, &partition.entry.node, &mut progress)?;
     }
-    esp.first().without_sync_writes(|| {
+    esp.first().run_with_buffered_writes(|| {
         manifest.efi_file_parts().try_for_each(|(part, path)| {
             install_kernel_image(dir, part, &esp.mount_point().join(path), &mut progress)
         })
@@ -153,7 +153,7 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
     // Without an entry, the boot loader finds only the originally installed kernel image.
     if boot_entries::next_entry_to_boot(&entries)
         .is_none_or(|first| first.target.image != running.path)
-        && !running.path.starts_with(esp::AUTO_DISCOVERED_DIR)
+        && !running.path.starts_with(esp::AUTO_DISCOVERED_KERNEL_DIR)
     {
         let target = BootTarget {
             image: running.path.clone(),
@@ -162,7 +162,8 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
         };
         boot_loader::add_entry(
             root,
-            &BootEntry::new_trial_entry(&entries, target, ReachablePeers::default()).marked_good(),
+            &BootEntry::new_trial_entry(&entries, target, GatewayAndPeerReachability::default())
+                .marked_good(),
         )?;
     }
     for entry in others {
@@ -187,7 +188,8 @@ pub(super) fn reset_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
     };
     boot_loader::add_entry(
         root,
-        &BootEntry::new_trial_entry(&entries, target, ReachablePeers::default()).marked_good(),
+        &BootEntry::new_trial_entry(&entries, target, GatewayAndPeerReachability::default())
+            .marked_good(),
     )?;
     entries
         .iter()
@@ -380,7 +382,7 @@ mod tests {
         for count in 0.. {
             let root = tempfile::tempdir().unwrap();
             let root = root.path();
-            esp::tests::image(root, "usrhash=0 quiet");
+            esp::tests::write_test_kernel_image(root, "usrhash=0 quiet");
             let running = BootTarget {
                 image: "EFI/Linux/machined-1.efi".into(),
                 version: None,
@@ -392,7 +394,11 @@ mod tests {
             };
             boot_loader::add_entry(
                 root,
-                &BootEntry::new_trial_entry(&[], with_arguments, ReachablePeers::default()),
+                &BootEntry::new_trial_entry(
+                    &[],
+                    with_arguments,
+                    GatewayAndPeerReachability::default(),
+                ),
             )
             .unwrap();
             steps::record(count);
@@ -426,7 +432,7 @@ mod tests {
         for count in 0.. {
             let root = tempfile::tempdir().unwrap();
             let root = root.path();
-            esp::tests::image(root, "usrhash=0 quiet");
+            esp::tests::write_test_kernel_image(root, "usrhash=0 quiet");
             let old = BootTarget {
                 image: "EFI/machined/old.efi".into(),
                 version: None,
@@ -436,7 +442,8 @@ mod tests {
             durable::write_atomically(&root.join(&old.image), b"MZ", 0o600).unwrap();
             boot_loader::add_entry(
                 root,
-                &BootEntry::new_trial_entry(&[], old, ReachablePeers::default()).marked_good(),
+                &BootEntry::new_trial_entry(&[], old, GatewayAndPeerReachability::default())
+                    .marked_good(),
             )
             .unwrap();
             let running = BootTarget {
@@ -449,7 +456,7 @@ mod tests {
                 &BootEntry::new_trial_entry(
                     &boot_loader::list_and_repair_entries(root).unwrap(),
                     running,
-                    ReachablePeers::default(),
+                    GatewayAndPeerReachability::default(),
                 )
                 .marked_good(),
             )

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use machine_config::Role;
 use machine_plan::minor_versions::{parse_minor_version, skew};
-use machine_plan::rollout::{ClusterListing, GateState, GateTally, ListedMachine, RolloutGate};
+use machine_plan::rollout::{
+    GateObjectCounts, GateState, ListedMachine, MachineAndNodeList, RolloutGate,
+};
 use serde_json::Value;
 
 use crate::kube::{
@@ -71,7 +73,7 @@ pub(crate) async fn list_kubelet_versions(
 pub async fn list_machines(
     client: &KubeClient,
     etcd: Vec<(String, IpAddr)>,
-) -> Result<ClusterListing, ListNodesError> {
+) -> Result<MachineAndNodeList, ListNodesError> {
     let (managed, others): (Vec<_>, Vec<_>) = list_nodes(client)
         .await?
         .into_iter()
@@ -99,7 +101,7 @@ pub async fn list_machines(
             version => format!("{} ({version})", node.metadata.name),
         },
     );
-    Ok(ClusterListing {
+    Ok(MachineAndNodeList {
         machines: etcd.chain(managed).collect(),
         unmanaged_nodes: others.collect(),
     })
@@ -161,7 +163,7 @@ async fn query_gate(client: &KubeClient, gate: &RolloutGate) -> Result<GateState
     if let Some(selector) = &gate.selector {
         path += &format!("&labelSelector={}", percent_encode(selector));
     }
-    let (mut tally, mut continue_token) = (GateTally::default(), String::new());
+    let (mut tally, mut continue_token) = (GateObjectCounts::default(), String::new());
     loop {
         let page = client
             .get::<Value>(&format!(

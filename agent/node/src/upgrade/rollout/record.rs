@@ -65,7 +65,9 @@ pub async fn read_rollout_record(
     let text = found.data.get(RECORD_KEY).map_or("", String::as_str);
     let rollout = Rollout::from_json(text).map_err(RecordError::Unreadable)?;
     let sealed = match found.data.get(SEAL_KEY) {
-        Some(found) if rollout.needs_leader() => seal::verify_seal(client, text, found).await?,
+        Some(found) if rollout.needs_leader() => {
+            seal::verify_record_hmac(client, text, found).await?
+        }
         _ => false,
     };
     Ok(Some(StoredRollout {
@@ -76,7 +78,7 @@ pub async fn read_rollout_record(
 }
 
 /// Seals and stores the record. Replaces `revision` if given, and otherwise creates a new record.
-pub async fn seal_and_write_record(
+pub async fn sign_and_write_record(
     client: &KubeClient,
     rollout: &Rollout,
     revision: Option<&str>,
@@ -102,7 +104,7 @@ async fn store(
 ) -> Result<(), RecordError> {
     let text = serde_json::to_string(rollout).map_err(|e| KubeError::Unreadable(e.to_string()))?;
     let seal = if sealed {
-        Some(seal::compute_seal(client, &text).await?)
+        Some(seal::compute_record_hmac(client, &text).await?)
     } else {
         None
     };

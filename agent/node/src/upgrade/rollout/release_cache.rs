@@ -133,7 +133,7 @@ impl ReleaseCache {
 impl ReleaseCacheWriter {
     /// Returns an error message if the disk has too little space for the release. Twice its size is
     /// needed, because this machine holds a second copy while it stages the release.
-    pub fn space_shortage(&self, manifest: &ReleaseManifest) -> Option<String> {
+    pub fn describe_insufficient_disk_space(&self, manifest: &ReleaseManifest) -> Option<String> {
         let stats = rustix::fs::statvfs(self.dir.parent()?).ok()?;
         let parts = std::fs::read_dir(self.dir.join(PARTS_DIR))
             .into_iter()
@@ -161,7 +161,7 @@ impl ReleaseCacheWriter {
     ) -> Result<(), ReleaseCacheError<E>> {
         let manifest = ReleaseManifest::parse(&metadata.manifest)
             .map_err(ReleaseCacheError::InvalidManifest)?;
-        if let Some(message) = self.space_shortage(&manifest) {
+        if let Some(message) = self.describe_insufficient_disk_space(&manifest) {
             return Err(ReleaseCacheError::InsufficientSpace { message });
         }
         self.clear().map_err(ReleaseCacheError::Store)?;

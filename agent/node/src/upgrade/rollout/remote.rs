@@ -30,7 +30,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::release_cache::{CachedRelease, ReleaseCache, ReleaseCacheWriter};
-use crate::host::journal::truncate_to_line;
+use crate::host::journal::to_truncated_single_line;
 use crate::ledger::ConfigEntry;
 use crate::pki::{certs, signer};
 pub use error::RemoteError;
@@ -144,7 +144,7 @@ impl RolloutClient {
             });
             let call = async {
                 let mut client = self.client(("", Role::Etcd, Some(address))).await?;
-                Ok(truncate_to_line(
+                Ok(to_truncated_single_line(
                     &client
                         .version(v1::VersionRequest {})
                         .await?
@@ -180,7 +180,7 @@ impl RolloutClient {
             let mut client = self.client(target_of(machine)).await?;
             let mut report = fetch_report(&mut client, target_of(machine)).await?;
             if with_minors {
-                report.minors = minors::query_minors(&mut client).await?;
+                report.minors = minors::query_minor_versions(&mut client).await?;
             }
             if matches!(machine.state, MachineUpgradeState::Upgrading { .. })
                 && report.operation.is_none()
@@ -203,7 +203,7 @@ impl RolloutClient {
         with_timeout(OPERATION_TIMEOUT, async {
             let mut client = self.client(target).await?;
             let mut report = fetch_report(&mut client, target).await?;
-            report.minors = minors::query_minors(&mut client).await?;
+            report.minors = minors::query_minor_versions(&mut client).await?;
             let mut refused = match release {
                 Some((metadata, version)) => {
                     release_preflight(&mut client, metadata, report.running == version).await?
@@ -214,7 +214,7 @@ impl RolloutClient {
                 .last_upgrade_per_component()
                 .filter(|upgrade| report.minors.is_some() && upgrade.part.runs_on_role(target.1))
             {
-                refused.extend(minors::minor_preflight(&mut client, upgrade).await?);
+                refused.extend(minors::run_minor_upgrade_preflight(&mut client, upgrade).await?);
             }
             Ok((report, refused))
         })
@@ -457,7 +457,7 @@ fn report_from_status(
         unsettled_stage = status.stages.iter().find(unsettled);
     }
     Ok(MachineStatusReport {
-        boot_id: truncate_to_line(boot, 64),
+        boot_id: to_truncated_single_line(boot, 64),
         generation: status.generation,
         running: system.running.parse()?,
         inactive_version: system.other.parse().ok(),

@@ -26,7 +26,10 @@ struct KeyData {
 }
 
 /// Returns the base64 HMAC of a rollout record's text. The first call in a cluster creates the key.
-pub(super) async fn compute_seal(client: &KubeClient, text: &str) -> Result<String, KubeError> {
+pub(super) async fn compute_record_hmac(
+    client: &KubeClient,
+    text: &str,
+) -> Result<String, KubeError> {
     let key = match read_key(client).await {
         Err(KubeError::Refused { code: 404, .. }) => {
             create_key(client).await?;
@@ -38,7 +41,7 @@ pub(super) async fn compute_seal(client: &KubeClient, text: &str) -> Result<Stri
 }
 
 /// Whether `seal` is the valid HMAC of the rollout record `text`.
-pub(super) async fn verify_seal(
+pub(super) async fn verify_record_hmac(
     client: &KubeClient,
     text: &str,
     seal: &str,

@@ -4,7 +4,10 @@ use super::*;
 use crate::mirror::assembly::*;
 
 /// Returns the serial numbers of the members, which must be the same in both arrays.
-fn members(disks: &[InspectedDisk], record: &MirrorRecord) -> Result<String, AssemblyRefusal> {
+fn members(
+    disks: &[DiskWithSuperblocks],
+    record: &MirrorRecord,
+) -> Result<String, RaidAssemblyRefusal> {
     let plan = plan_assembly(disks, record)?;
     assert_eq!(plan.etcd, plan.state);
     Ok(plan.state.iter().map(|disk| disk.serial.as_str()).collect())
@@ -89,7 +92,7 @@ fn outdated_disk_alone_is_refused_until_an_operator_accepts_it() {
             refusal.to_string().contains("Acme X1 with serial b"),
             "{refusal}"
         );
-        let accepted = record_trusting_only(&old[0].disk, &record);
+        let accepted = record_with_only_this_disk(&old[0].disk, &record);
         assert_eq!(members(&old, &accepted).as_deref(), Ok("a"));
     }
 }
@@ -116,7 +119,7 @@ fn record_that_contradicts_the_superblocks_needs_an_operator() {
     let disks = [member("a", 0, 7, &[0, 1]), member("b", 1, 20, &[1])];
     let refusal = members(&disks, &record(&["a"], &["b"])).unwrap_err();
     assert!(
-        matches!(refusal, AssemblyRefusal::ConflictingEvidence { .. }),
+        matches!(refusal, RaidAssemblyRefusal::ConflictingEvidence { .. }),
         "{refusal}"
     );
     assert!(
@@ -134,7 +137,7 @@ fn record_that_contradicts_the_superblocks_needs_an_operator() {
 #[test]
 fn each_volume_is_started_from_the_disk_on_which_it_has_not_failed() {
     let mut disks = [member("a", 0, 7, &[0, 1]), member("b", 1, 9, &[1])];
-    let etcd = |disk: InspectedDisk| disk.superblocks[&SystemVolume::Etcd].clone();
+    let etcd = |disk: DiskWithSuperblocks| disk.superblocks[&SystemVolume::Etcd].clone();
     disks[0]
         .superblocks
         .insert(SystemVolume::Etcd, etcd(member("a", 0, 9, &[0])));
@@ -154,7 +157,7 @@ fn another_machines_disk_is_never_a_member() {
         etcd: "e-2".to_owned(),
         state: "5-2".to_owned(),
     };
-    let foreign = InspectedDisk {
+    let foreign = DiskWithSuperblocks {
         disk: installed_disk("x", &id),
         ..member("x", 1, 99, &[1])
     };

@@ -5,21 +5,21 @@ use std::time::Duration;
 use super::*;
 use crate::disks::DISK_IN_USE_REASON;
 use crate::mirror::assembly::plan_assembly;
-use crate::mirror::rebuild::{MirrorObservation, RebuildHistory, RebuildSelectors};
-use crate::mirror::status::{ArrayMember, MemberState, MirrorStatus, ObservedArray};
+use crate::mirror::rebuild::{MirrorObservation, RebuildDiskSelectors, RebuildHistory};
+use crate::mirror::status::{ArrayMember, MirrorStatus, ObservedArray, RaidMemberState};
 
-fn uninspected(disk: Disk) -> InspectedDisk {
-    InspectedDisk {
+fn uninspected(disk: Disk) -> DiskWithSuperblocks {
+    DiskWithSuperblocks {
         disk,
         superblocks: [].into(),
     }
 }
 
-fn empty(serial: &str) -> InspectedDisk {
+fn empty(serial: &str) -> DiskWithSuperblocks {
     uninspected(other_disk(serial, DiskContents::Empty))
 }
 
-fn array_member(serial: &str, volume: SystemVolume, state: MemberState) -> ArrayMember {
+fn array_member(serial: &str, volume: SystemVolume, state: RaidMemberState) -> ArrayMember {
     ArrayMember {
         partition: format!("/dev/{serial}-{}", volume.name()),
         state,
@@ -27,10 +27,10 @@ fn array_member(serial: &str, volume: SystemVolume, state: MemberState) -> Array
 }
 
 /// A mirror that runs on disk `a` since disk `b` has left, with these other disks attached.
-fn degraded(others: &[InspectedDisk]) -> MirrorObservation {
+fn degraded(others: &[DiskWithSuperblocks]) -> MirrorObservation {
     let array = |volume| ObservedArray {
         volume,
-        members: vec![array_member("a", volume, MemberState::InSync)],
+        members: vec![array_member("a", volume, RaidMemberState::InSync)],
         sync_percent: None,
     };
     MirrorObservation {
@@ -39,7 +39,7 @@ fn degraded(others: &[InspectedDisk]) -> MirrorObservation {
         disks: [&[member("a", 0, 20, &[0])], others].concat(),
         required_bytes: 475_000_000_000,
         uptime: Duration::ZERO,
-        selectors: RebuildSelectors {
+        selectors: RebuildDiskSelectors {
             system: vec![by_model()],
             volumes: vec![by_serial("volume")],
         },
@@ -47,7 +47,7 @@ fn degraded(others: &[InspectedDisk]) -> MirrorObservation {
     }
 }
 
-fn join(observed: &mut MirrorObservation, serial: &str, states: [MemberState; 2]) {
+fn join(observed: &mut MirrorObservation, serial: &str, states: [RaidMemberState; 2]) {
     for (array, state) in observed.arrays.iter_mut().zip(states) {
         array
             .members
@@ -101,7 +101,7 @@ fn only_one_empty_disk_that_the_config_selects_is_rebuilt_automatically() {
         "nothing"
     );
     let without_selector = MirrorObservation {
-        selectors: RebuildSelectors::default(),
+        selectors: RebuildDiskSelectors::default(),
         ..degraded(&[empty("c")])
     };
     assert_eq!(planned(&without_selector, None), "nothing");
@@ -121,9 +121,19 @@ fn new_empty_disk_is_left_to_csi_drivers_for_two_minutes_unless_it_is_named() {
     assert_eq!(planned_at(&mut observed, 1000), "nothing");
     assert_eq!(planned(&observed, Some("c")), "erase c");
     assert_eq!(planned_at(&mut observed, 1119), "nothing");
-    assert_eq!(observed.history.count_new_disks(observed.uptime), 2);
+    assert_eq!(
+        observed
+            .history
+            .count_recently_attached_disks(observed.uptime),
+        2
+    );
     assert_eq!(planned_at(&mut observed, 1120), "erase c");
-    assert_eq!(observed.history.count_new_disks(observed.uptime), 0);
+    assert_eq!(
+        observed
+            .history
+            .count_recently_attached_disks(observed.uptime),
+        0
+    );
 
     let detached = observed.disks.pop().unwrap();
     planned_at(&mut observed, 2000);
@@ -152,7 +162,7 @@ fn serial_in_the_config_erases_no_data_and_no_command_erases_another_machines_di
     ] {
         assert_eq!(planned(&observed, Some(serial)), "nothing");
         let error = status(&observed)
-            .find_replacement(serial)
+            .validate_replacement_disk(serial)
             .unwrap_err()
             .to_string();
         assert!(error.contains(why), "{error}");
@@ -228,7 +238,7 @@ fn interrupted_rebuild_is_resumed_and_its_disk_is_never_trusted() {
 
 #[test]
 fn record_and_condition_follow_a_failure_and_a_rebuild() {
-    use MemberState::{Detached, Faulty, InSync, Rebuilding};
+    use RaidMemberState::{Detached, Faulty, InSync, Rebuilding};
     let check = |serial: &str, states, expected: MirrorRecord, problem: Option<&str>| {
         let mut observed = degraded(&[member(serial, 1, 20, &[0, 1])]);
         observed.record = record(&["a", "b"], &[]);
@@ -269,13 +279,13 @@ fn record_and_condition_follow_a_failure_and_a_rebuild() {
 #[test]
 fn record_keeps_the_last_disk_when_that_disk_is_lost_too() {
     let mut observed = degraded(&[]);
-    observed.arrays[1].members[0].state = MemberState::Detached;
+    observed.arrays[1].members[0].state = RaidMemberState::Detached;
     assert_eq!(observed.updated_record(), record(&["a"], &["b"]));
 }
 
 #[test]
 fn nothing_is_erased_while_the_mirror_is_complete_or_no_disk_has_both_volumes() {
-    for state in [MemberState::InSync, MemberState::Rebuilding] {
+    for state in [RaidMemberState::InSync, RaidMemberState::Rebuilding] {
         let mut observed = degraded(&[member("b", 1, 20, &[0, 1]), empty("c")]);
         join(&mut observed, "b", [state; 2]);
         for requested in [None, Some("b"), Some("c")] {
@@ -283,7 +293,11 @@ fn nothing_is_erased_while_the_mirror_is_complete_or_no_disk_has_both_volumes() 
         }
     }
     let mut observed = degraded(&[member("b", 1, 20, &[1]), empty("c")]);
-    observed.arrays[0].members = vec![array_member("b", SystemVolume::Etcd, MemberState::InSync)];
+    observed.arrays[0].members = vec![array_member(
+        "b",
+        SystemVolume::Etcd,
+        RaidMemberState::InSync,
+    )];
     for serial in ["a", "b", "c"] {
         assert_eq!(planned(&observed, Some(serial)), "nothing");
     }

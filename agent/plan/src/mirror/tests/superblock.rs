@@ -18,18 +18,18 @@ fn recorded(name: &str) -> MdSuperblock {
 fn recorded_superblocks_tell_synced_outdated_and_diverged_disks_apart() {
     let (first, second) = (recorded("in-sync/first"), recorded("in-sync/second"));
     assert_eq!(first.array_uuid, "6adbbc33561942b8a029837b3e4bc843");
-    assert!(first.is_in_sync_with(&second) && !first.ran_alone());
+    assert!(first.is_in_sync_with(&second) && !first.last_ran_degraded());
 
     let (outdated, current) = (
         recorded("outdated/second"),
         recorded("both-ran-alone/first"),
     );
-    assert!(outdated.is_complete() && !outdated.ran_alone());
-    assert!(current.ran_alone() && current.events > outdated.events);
+    assert!(outdated.has_full_data_copy() && !outdated.last_ran_degraded());
+    assert!(current.last_ran_degraded() && current.events > outdated.events);
     assert!(!current.is_in_sync_with(&outdated));
 
     let diverged = recorded("both-ran-alone/second");
-    assert!(diverged.ran_alone() && !diverged.is_in_sync_with(&current));
+    assert!(diverged.last_ran_degraded() && !diverged.is_in_sync_with(&current));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests which leaf certificates a machine gets for each role and Kubernetes version.
 //! `tests/kubeadm_certs/` compares their fields with kubeadm's.
 
-use machine_config::{CaPair, ClusterSecrets, EncryptionKeys};
+use machine_config::{CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys};
 use machine_pki::Secret;
 
 use super::super::ca::{BOOTSTRAP_KUBECONFIG_PATH, ca_files};
@@ -41,7 +41,7 @@ fn worker_issues_no_leaf_certificates() {
 
 #[test]
 fn worker_gets_only_the_ca_certificate_and_a_bootstrap_token() {
-    let pair = |key: Option<Secret>| CaPair {
+    let pair = |key: Option<Secret>| CaCertAndOptionalKey {
         certificate: "CERTIFICATE".to_owned(),
         key,
     };

@@ -1,12 +1,12 @@
 //! The ConfigMaps that kubeadm stores in the cluster, which nodes need in order to join with
 //! `kubeadm join`.
 
-use machine_config::{Arg, ComponentSettings, ComponentSource, HostVolume, MachineConfig};
+use machine_config::{Arg, ComponentImageSource, ComponentSettings, HostVolume, MachineConfig};
 use serde_json::{Map, Value, json};
 
 use super::rbac::{group_subject, reader_role_and_binding};
 use super::{JOINING_NODES_GROUP, NODES_GROUP, SYSTEM_NAMESPACE, config_map};
-use crate::render::kubelet::shared_kubelet_config;
+use crate::render::kubelet::cluster_wide_kubelet_config;
 use crate::render::static_pods::needs_dual_stack_gate;
 use crate::render::{ETCD_DATA_DIR, PKI_DIR, gates, join, remote_etcd_endpoints, to_yaml};
 
@@ -35,14 +35,14 @@ pub(super) fn kubeadm_config_objects(config: &MachineConfig) -> Vec<Value> {
 /// Returns the kubelet ConfigMap and its RBAC objects, for nodes that join with kubeadm.
 pub(super) fn kubelet_config_objects(config: &MachineConfig) -> Vec<Value> {
     let version = *config.effective_kubernetes_version();
-    let suffix = if gates::KUBELET_CONFIG_MAP_BY_MINOR.applies_to(version) {
+    let suffix = if gates::KUBELET_CONFIG_MAP_NAME_HAS_MINOR.applies_to(version) {
         format!("-{}.{}", version.major(), version.minor())
     } else {
         String::new()
     };
     // `resolvConf` is omitted because it differs per machine. kubeadm adds it if systemd-resolved
     // is running, and a path that does not exist would prevent every pod from starting.
-    let configuration = shared_kubelet_config(config, version);
+    let configuration = cluster_wide_kubelet_config(config, version);
     let name = format!("kubelet-config{suffix}");
     let role = format!("kubeadm:kubelet-config{suffix}");
     let mut objects = vec![config_map(
@@ -116,7 +116,7 @@ fn cluster_configuration_for_kubeadm(config: &MachineConfig) -> Value {
     if gates::KUBEADM_V1BETA2.applies_to(version) {
         configuration["dns"] = json!({ "type": "CoreDNS" });
     }
-    if let ComponentSource::Registry(prefix) = config.control_plane_image_source() {
+    if let ComponentImageSource::Registry(prefix) = config.control_plane_image_source() {
         configuration["imageRepository"] = prefix.trim_end_matches('/').into();
     }
     if needs_dual_stack_gate(config) {

@@ -1,7 +1,7 @@
 //! The CoreDNS objects: a DaemonSet that runs the binary from the OS image, or kubeadm's Deployment
 //! if images come from a registry.
 
-use machine_config::{ComponentSource, MachineConfig};
+use machine_config::{ComponentImageSource, MachineConfig};
 use serde_json::{Value, json};
 
 use super::rbac::{cluster_role, cluster_role_binding, service_account_subject};
@@ -39,8 +39,8 @@ pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
         cluster_role_binding(ROLE, ROLE, &[service_account_subject(NAME)]),
         corefile(config),
         match config.control_plane_image_source() {
-            ComponentSource::Embedded => daemon_set(config),
-            ComponentSource::Registry(prefix) => deployment(config, prefix),
+            ComponentImageSource::Embedded => daemon_set(config),
+            ComponentImageSource::Registry(prefix) => deployment(config, prefix),
         },
         service(config),
     ]
@@ -51,8 +51,8 @@ pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
 pub(super) fn all_possible_objects(config: &MachineConfig) -> Vec<Value> {
     let mut objects = coredns_objects(config);
     let other = match config.control_plane_image_source() {
-        ComponentSource::Embedded => "Deployment",
-        ComponentSource::Registry(_) => "DaemonSet",
+        ComponentImageSource::Embedded => "Deployment",
+        ComponentImageSource::Registry(_) => "DaemonSet",
     };
     objects.push(workload(other, json!({}), Value::Null));
     objects
@@ -63,8 +63,8 @@ pub(super) fn all_possible_objects(config: &MachineConfig) -> Vec<Value> {
 fn corefile(config: &MachineConfig) -> Value {
     let domain = config.dns_domain();
     let upstream = match config.control_plane_image_source() {
-        ComponentSource::Embedded => format!("import {DNS_FORWARD_DIR}/*.conf"),
-        ComponentSource::Registry(_) => {
+        ComponentImageSource::Embedded => format!("import {DNS_FORWARD_DIR}/*.conf"),
+        ComponentImageSource::Registry(_) => {
             "forward . /etc/resolv.conf {\n       max_concurrent 1000\n    }".to_owned()
         }
     };
@@ -109,7 +109,7 @@ fn corefile(config: &MachineConfig) -> Value {
 /// before the first workload.
 fn daemon_set(config: &MachineConfig) -> Value {
     let version = *config.effective_kubernetes_version();
-    let binary = images::binary_for_any_node(config, NAME, version);
+    let binary = images::image_and_binary_for_any_node(config, NAME, version);
     let mut container = container(binary.image);
     container["command"] = json!([binary.path]);
     container["imagePullPolicy"] = binary.pull_policy.into();
@@ -270,7 +270,7 @@ fn service(config: &MachineConfig) -> Value {
         },
     });
     // Pods use the CoreDNS on their own node, and other nodes only while that is not ready.
-    if *config.control_plane_image_source() == ComponentSource::Embedded
+    if *config.control_plane_image_source() == ComponentImageSource::Embedded
         && gates::SERVICE_PREFER_SAME_NODE.applies_to(*config.effective_kubernetes_version())
     {
         service["spec"]["trafficDistribution"] = "PreferSameNode".into();

@@ -1,6 +1,6 @@
 //! The kube-proxy objects: its DaemonSet, ConfigMap and RBAC rules.
 
-use machine_config::{ComponentSource, MachineConfig};
+use machine_config::{ComponentImageSource, MachineConfig};
 use serde_json::{Value, json};
 
 use super::rbac::{
@@ -8,7 +8,7 @@ use super::rbac::{
 };
 use super::{JOINING_NODES_GROUP, SYSTEM_NAMESPACE, config_map, service_account};
 use crate::digest::digest;
-use crate::render::images::{self, ContainerBinary};
+use crate::render::images::{self, ImageAndBinary};
 use crate::render::kubelet::merge_patch;
 use crate::render::static_pods::needs_dual_stack_gate;
 use crate::render::{join, kube_api_url_for_node, to_yaml};
@@ -66,8 +66,8 @@ fn configuration(config: &MachineConfig) -> Value {
     // Only machined nodes can run the bundled kube-proxy, and they may have a node-local load
     // balancer. The registry image may also run on kubeadm nodes, so it uses the cluster endpoint.
     let server = match config.control_plane_image_source() {
-        ComponentSource::Embedded => kube_api_url_for_node(config),
-        ComponentSource::Registry(_) => config.control_plane_endpoint().url(),
+        ComponentImageSource::Embedded => kube_api_url_for_node(config),
+        ComponentImageSource::Registry(_) => config.control_plane_endpoint().url(),
     };
     let kubeconfig = json!({
         "apiVersion": "v1",
@@ -94,7 +94,7 @@ fn configuration(config: &MachineConfig) -> Value {
 
 fn daemon_set(config: &MachineConfig) -> Value {
     let mut binary =
-        images::binary_for_any_node(config, NAME, *config.effective_kubernetes_version());
+        images::image_and_binary_for_any_node(config, NAME, *config.effective_kubernetes_version());
     if !binary.from_host {
         binary.path = format!("/usr/local/bin/{NAME}");
     }
@@ -153,7 +153,7 @@ fn daemon_set(config: &MachineConfig) -> Value {
 
 /// Returns the name, path and type of the host directory that kube-proxy mounts for kernel modules.
 /// The host's `/usr` contains both the bundled binary and the modules.
-fn host_directory(binary: &ContainerBinary) -> (&'static str, &'static str, Option<&'static str>) {
+fn host_directory(binary: &ImageAndBinary) -> (&'static str, &'static str, Option<&'static str>) {
     if binary.from_host {
         ("usr", "/usr", Some("Directory"))
     } else {

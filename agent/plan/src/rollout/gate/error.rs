@@ -1,11 +1,11 @@
 //! The errors of parsing a rollout gate.
 
-use super::parse::MAX_GATE_BYTES;
+use super::parse::MAX_GATE_EXPRESSION_BYTES;
 
 /// The mistake in a rollout gate expression.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GateSyntaxError {
-    #[error("the rollout gate expression is longer than {MAX_GATE_BYTES} bytes")]
+    #[error("the rollout gate expression is longer than {MAX_GATE_EXPRESSION_BYTES} bytes")]
     TooLong,
     #[error("the option {flag} in the rollout gate requires a value")]
     MissingOptionValue { flag: String },

@@ -4,10 +4,10 @@ use super::RolloutGate;
 use super::error::GateSyntaxError;
 use super::predicate::Predicate;
 
-pub(super) const MAX_GATE_BYTES: usize = 500;
+pub(super) const MAX_GATE_EXPRESSION_BYTES: usize = 500;
 
 pub(super) fn parse_gate(text: &str) -> Result<RolloutGate, GateSyntaxError> {
-    if text.len() > MAX_GATE_BYTES {
+    if text.len() > MAX_GATE_EXPRESSION_BYTES {
         return Err(GateSyntaxError::TooLong);
     }
     // Older agents remove all quotes before they split the text, and gates that they stored must

@@ -25,7 +25,7 @@ enum Subject {
 }
 
 /// The result of testing one object against a gate's predicate.
-pub(super) struct TestResult {
+pub(super) struct PredicateResult {
     pub(super) passes: bool,
     /// A description of the tested field and its value, for status messages.
     pub(super) text: String,
@@ -74,7 +74,7 @@ impl Predicate {
 
     /// Returns an error message if the value after `!=` looks like an expression or a pattern. No
     /// object has such a value, so every object would pass.
-    pub(super) fn likely_mistake(&self) -> Option<String> {
+    pub(super) fn describe_always_open_mistake(&self) -> Option<String> {
         let values = self.values.as_deref().filter(|_| !self.equals)?;
         let hint = if ["||", "&&", "==", "!="]
             .iter()
@@ -99,7 +99,10 @@ impl Predicate {
     }
 
     /// Tests an object. The error text is meant to be appended to the object's name.
-    pub(super) fn test_object(&self, object: &Value) -> Result<TestResult, UntestableObject> {
+    pub(super) fn test_object(
+        &self,
+        object: &Value,
+    ) -> Result<PredicateResult, PredicateEvalError> {
         let (subject, found) = match &self.subject {
             Subject::Field(path) => (path.to_string(), path.select_values(object)),
             Subject::Condition(kind) => (
@@ -108,9 +111,9 @@ impl Predicate {
             ),
         };
         let (value, accepted) = match (found.as_slice(), &self.values) {
-            ([], _) => return Err(UntestableObject::Missing { subject }),
+            ([], _) => return Err(PredicateEvalError::Missing { subject }),
             (_, None) => {
-                return Ok(TestResult {
+                return Ok(PredicateResult {
                     passes: true,
                     text: format!("{subject} is set"),
                 });
@@ -118,14 +121,14 @@ impl Predicate {
             ([value], Some(accepted)) => (scalar_text(value), accepted),
             (_, Some(accepted)) => (None, accepted),
         };
-        let value = value.ok_or_else(|| UntestableObject::NotScalar {
+        let value = value.ok_or_else(|| PredicateEvalError::NotScalar {
             subject: subject.clone(),
         })?;
         // Also compare with the unsplit text, in case the value itself contains a comma.
         let mut accepted = accepted.split(',').chain([accepted.as_str()]);
         let listed = accepted.any(|one| one.trim().eq_ignore_ascii_case(&value));
         let shown: String = value.chars().take(MAX_VALUE_CHARS).collect();
-        Ok(TestResult {
+        Ok(PredicateResult {
             passes: listed == self.equals,
             text: format!("{subject} is {shown:?}"),
         })
@@ -146,7 +149,7 @@ fn split_at_equals_sign(text: &str) -> Option<(&str, &str)> {
 fn condition_status<'a>(
     object: &'a Value,
     kind: &str,
-) -> Result<Option<&'a Value>, UntestableObject> {
+) -> Result<Option<&'a Value>, PredicateEvalError> {
     let status = &object["status"];
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     let has_type = |one: &&Value| {
@@ -161,11 +164,13 @@ fn condition_status<'a>(
         .as_i64()
         .or(status["observedGeneration"].as_i64());
     match observed.zip(object["metadata"]["generation"].as_i64()) {
-        Some((observed, current)) if observed < current => Err(UntestableObject::StaleCondition {
-            kind: kind.to_owned(),
-            observed,
-            current,
-        }),
+        Some((observed, current)) if observed < current => {
+            Err(PredicateEvalError::StaleCondition {
+                kind: kind.to_owned(),
+                observed,
+                current,
+            })
+        }
         _ => Ok(Some(&condition["status"]).filter(|status| !status.is_null())),
     }
 }
@@ -173,7 +178,7 @@ fn condition_status<'a>(
 /// The reason why a predicate cannot be evaluated on an object. The message is appended to the
 /// object's name.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UntestableObject {
+pub(super) enum PredicateEvalError {
     #[error(" has no {subject}")]
     Missing { subject: String },
     #[error(": {subject} is not a single string, number or boolean")]

@@ -91,7 +91,7 @@ fn gate_parse_errors_name_the_problem() {
 }
 
 fn state(gate: &str, objects: &[Value]) -> GateState {
-    let (gate, mut tally): (RolloutGate, _) = (gate.parse().unwrap(), GateTally::default());
+    let (gate, mut tally): (RolloutGate, _) = (gate.parse().unwrap(), GateObjectCounts::default());
     assert_eq!(
         gate.to_string().parse().as_ref(),
         Ok(&gate),
@@ -232,13 +232,16 @@ fn not_equal_gate_with_pipes_wildcards_or_regex_parses_but_gets_a_mistake_hint()
         ),
     ] {
         let gate: RolloutGate = format!("volumes.longhorn.io {test}").parse().unwrap();
-        assert!(gate.likely_mistake().unwrap().contains(hint), "{test}");
+        assert!(
+            gate.describe_always_open_mistake().unwrap().contains(hint),
+            "{test}"
+        );
     }
     assert_eq!(
         "v .a!=degraded,faulted"
             .parse::<RolloutGate>()
             .unwrap()
-            .likely_mistake(),
+            .describe_always_open_mistake(),
         None
     );
 }

@@ -7,10 +7,10 @@ use machine_config::Role;
 
 use super::super::{MachineStatusReport, OperationInProgress, RequestOutcome, TrialBootState};
 use crate::minor_versions::{
-    ComponentMinors, MinorUpgrade, MinorVersionStatus, VersionedComponent,
+    DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus, VersionedComponent,
 };
 use crate::release::OsVersion;
-use crate::trial_rules::{TrialEvidence, TrialResult, TrialTimeouts};
+use crate::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 
 /// A failure that a test injects into a simulated machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,8 +74,8 @@ pub(super) fn new_version() -> OsVersion {
     "1.2.0".parse().unwrap()
 }
 
-const fn running_minor(minor: u16) -> ComponentMinors {
-    ComponentMinors {
+const fn running_minor(minor: u16) -> DesiredAndRunningMinor {
+    DesiredAndRunningMinor {
         desired: minor,
         reported: Some(minor),
     }
@@ -192,7 +192,7 @@ impl SimulatedMachine {
         Some(self.report.minors.as_ref()?.components.get(&part)?.desired)
     }
 
-    fn set_minors(&mut self, part: VersionedComponent, runs: ComponentMinors) {
+    fn set_minors(&mut self, part: VersionedComponent, runs: DesiredAndRunningMinor) {
         self.report
             .minors
             .as_mut()
@@ -214,7 +214,7 @@ impl SimulatedMachine {
             self.state = SimulatedState::Up { from: until };
             self.set_minors(
                 upgrade.part,
-                ComponentMinors {
+                DesiredAndRunningMinor {
                     desired: upgrade.minor,
                     reported: None,
                 },
@@ -312,12 +312,12 @@ impl SimulatedMachine {
     fn run_health_checks(&mut self, now: u64, elapsed: u64, peer_responds: bool) {
         let evidence = match () {
             () if self.failure == Some(InjectedFailure::RollsBack) || elapsed < 20 => {
-                TrialEvidence::Failing("kubelet.service is not running".to_owned())
+                TrialCheckResult::Failing("kubelet.service is not running".to_owned())
             }
             () if !peer_responds => {
-                TrialEvidence::NoResponse("no other control plane is responding".to_owned())
+                TrialCheckResult::NoResponse("no other control plane is responding".to_owned())
             }
-            () => TrialEvidence::Passing,
+            () => TrialCheckResult::Passing,
         };
         match TrialTimeouts::OS_UPGRADE_TIMEOUTS
             .result_if_decided(&evidence, Duration::from_secs(elapsed))

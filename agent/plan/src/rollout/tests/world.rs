@@ -23,7 +23,7 @@ const START_TIME: i64 = 1_797_811_200;
 /// The in-memory state of a control plane's agent.
 #[derive(Default)]
 struct Agent {
-    follower: LeaderMonitor,
+    follower: LeaderLivenessTracker,
     answers: BTreeMap<String, RequestOutcome>,
     /// The finish time and config generation of each machine that is being prepared.
     preparing: BTreeMap<String, (u64, u64)>,
@@ -84,13 +84,13 @@ pub(super) fn cluster(etcd: u64, control_planes: u64, workers: u64) -> Vec<Simul
     all
 }
 
-fn listing(machines: &[SimulatedMachine]) -> ClusterListing {
+fn listing(machines: &[SimulatedMachine]) -> MachineAndNodeList {
     let listed = |one: &SimulatedMachine| ListedMachine {
         name: one.name.clone(),
         role: one.role,
         address: None,
     };
-    ClusterListing {
+    MachineAndNodeList {
         machines: machines.iter().map(listed).collect(),
         unmanaged_nodes: Vec::new(),
     }

@@ -214,7 +214,7 @@ fn old_bootstrap_request_waits_after_boot_and_is_blocked_if_a_peer_has_bootstrap
 fn alarms_of_removed_members_are_disarmed() {
     let mut observed = ObservedState::default();
     observed.etcd.members = Probe::Seen(members(&["a cp1 a 100", "b own own 100"]));
-    observed.etcd.alarms_left = vec![(MemberId(7), "NOSPACE".to_owned())];
+    observed.etcd.stale_alarms = vec![(MemberId(7), "NOSPACE".to_owned())];
     let verdict = plan_single_stage(Stage::Members, &desired(None), &observed, 0).unwrap();
     let expected = "disarm etcd alarm NOSPACE of 7: the member that raised the alarm has left etcd";
     assert_eq!(describe_verdict(&verdict), expected);
@@ -224,7 +224,7 @@ fn alarms_of_removed_members_are_disarmed() {
 fn new_member_starts_as_learner_and_is_promoted_once_caught_up() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
     let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0xb), "own", false)
-        .with_added_in_boot("now");
+        .with_boot_id_when_added("now");
     let desired = desired(Some(&joined));
     let manifest = desired.etcd.start.clone().unwrap();
     let initial_cluster = format!("--initial-cluster=cp1=https://a:2380,own={OWN_PEER_URL}");

@@ -320,7 +320,7 @@ fn learner_whose_address_changed_is_promoted_first_or_must_be_removed() {
     // A learner that has not started is removed, so that it can be added again.
     let listed = members(&["a _ old l-", "b cp2 b 100"]);
     let joined = EtcdMembershipRecord::from_member_list(&listed, MemberId(0xa), "own", false)
-        .with_added_in_boot("now");
+        .with_boot_id_when_added("now");
     let desired = desired_at(NODE_IP, Some(&joined));
     let mut observed = ObservedState::default();
     observed.host.boot = "now".to_owned();

@@ -20,10 +20,10 @@ fn cluster_with(leader: usize, files: &[(u64, u64)]) -> ObservedState {
     let mut members = members(&rows[..files.len()]);
     members[leader].leader = true;
     let status = |(member, (file, used)): (&EtcdMember, &(u64, u64))| {
-        let status = MemberStatus {
+        let status = ReportedEtcdMemberStatus {
             db_bytes: file * MIB,
             db_bytes_in_use: used * MIB,
-            ..MemberStatus::default()
+            ..ReportedEtcdMemberStatus::default()
         };
         (member.id, status)
     };

@@ -187,7 +187,7 @@ fn bootstrap_request_starts_the_etcd_unit_and_retries_until_it_runs() {
 fn learner_without_data_starts_in_the_boot_it_was_added_and_is_removed_after_a_reboot() {
     let added = voters(&[false, true]);
     let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0), "own", false)
-        .with_added_in_boot("now");
+        .with_boot_id_when_added("now");
     let desired = desired("unit", Some(&joined));
     let file = desired.etcd.start.clone().unwrap();
     let inputs = unit(&desired, &file).inputs;

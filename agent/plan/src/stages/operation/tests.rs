@@ -33,7 +33,7 @@ fn with_operation(verb: MachineOperationKind) -> ObservedState {
 fn stopped(verb: MachineOperationKind) -> ObservedState {
     let mut observed = with_operation(verb);
     open_operation(&mut observed).drain = Some(DrainProgress::default());
-    observed.orders.retire = ControlPlaneStopLevel::ApiServer;
+    observed.orders.retire = StoppedControlPlanePods::ApiServer;
     observed
 }
 
@@ -78,7 +78,7 @@ fn every_reboot_step_runs_under_the_maintenance_lock() {
     open_operation(&mut observed).drain = Some(DrainProgress::default());
     let stops = "stop controller manager and scheduler (o) | stop the API server (o)";
     assert_eq!(describe_plan(&observed), format!("{renew} | {stops}"));
-    observed.orders.retire = ControlPlaneStopLevel::ApiServer;
+    observed.orders.retire = StoppedControlPlanePods::ApiServer;
     assert_eq!(
         describe_plan(&observed),
         format!("{renew} | reboot or power off the machine (o)")

@@ -8,7 +8,7 @@ use machine_config::KubernetesVersion;
 use super::*;
 use crate::minor_versions::{PinnedVersions, upgraded_api_server_health};
 use crate::observed::ObservedVersionPins;
-use crate::trial_rules::TrialEvidence;
+use crate::trial_rules::TrialCheckResult;
 
 fn desired_state(role: &str, version: &str) -> DesiredState {
     let bundle = machine_config::parse_and_validate(DOCUMENT.as_bytes()).unwrap();
@@ -95,22 +95,22 @@ fn new_api_server_counts_as_failed_only_if_manifest_is_written_and_etcd_is_up() 
             },
         )
     };
-    assert_eq!(evidence(true, true, Some(36)), TrialEvidence::Passing);
+    assert_eq!(evidence(true, true, Some(36)), TrialCheckResult::Passing);
     assert!(matches!(
         evidence(true, true, Some(35)),
-        TrialEvidence::Failing(_)
+        TrialCheckResult::Failing(_)
     ));
     assert!(matches!(
         evidence(true, true, None),
-        TrialEvidence::Failing(_)
+        TrialCheckResult::Failing(_)
     ));
     assert!(matches!(
         evidence(false, true, Some(35)),
-        TrialEvidence::NoResponse(_)
+        TrialCheckResult::NoResponse(_)
     ));
     assert!(matches!(
         evidence(true, false, None),
-        TrialEvidence::NoResponse(_)
+        TrialCheckResult::NoResponse(_)
     ));
 }
 

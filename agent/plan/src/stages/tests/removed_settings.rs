@@ -267,7 +267,7 @@ fn removing_all_optional_settings_leaves_only_namespaces_and_changes_pending_reb
         };
         let (with, without) = (
             desired(&first),
-            desired(&then).with_dropped_objects(&[earlier]),
+            desired(&then).with_objects_removed_from_config(&[earlier]),
         );
         let mut never = Machine::new(&without);
         never.settle(&without);

@@ -228,7 +228,11 @@ async fn backup_is_verified_recorded_and_pruned_but_skipped_if_no_cluster_data_o
     };
     let over = fixture.revision().await;
     let at = [fixture.address].into();
-    let claimed = fixture.backup.etcd.claim_backup(&at, taking, over).await;
+    let claimed = fixture
+        .backup
+        .etcd
+        .try_acquire_backup_claim(&at, taking, over)
+        .await;
     assert_eq!(claimed.unwrap().unwrap().unwrap().name, kept.name);
     assert!(fixture.take_backup(|job| job.over = Some(over)).await.early);
 

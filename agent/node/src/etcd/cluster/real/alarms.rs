@@ -58,7 +58,7 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     machines.agents[0].abort();
     let (cluster, own) = (&machine.cluster, machine.address());
     let at = BTreeSet::from([own]);
-    assert!(!cluster.is_alarmed(own).await);
+    assert!(!cluster.has_leader_and_active_alarm(own).await);
 
     // Overwrites one key repeatedly. The old revisions fill the database, and defragmentation alone
     // cannot free them.
@@ -67,7 +67,7 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
         (0..200).any(|_| !machines.accepts_write(&large)),
         "etcd never reached its quota"
     );
-    assert!(cluster.is_alarmed(own).await);
+    assert!(cluster.has_leader_and_active_alarm(own).await);
     let report = cluster.query_members_report(&at).await;
     assert!(report.members.seen().is_some_and(|all| all.len() == 1));
     assert_eq!(
@@ -87,7 +87,10 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
             other => panic!("{other:?}"),
         };
     member_status(&mut etcd);
-    assert!(etcd.disarm_refusal(member.id, NOSPACE_ALARM).is_some());
+    assert!(
+        etcd.reason_not_to_disarm_alarm(member.id, NOSPACE_ALARM)
+            .is_some()
+    );
     cluster.defragment(own).await.unwrap();
     assert!(
         member_status(&mut cluster.observe_members_alarms_and_lock(&at).await).db_bytes > QUOTA / 2
@@ -100,7 +103,10 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     cluster.defragment(own).await.unwrap();
     let mut etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert!(member_status(&mut etcd).db_bytes < QUOTA / 8);
-    assert_eq!(etcd.disarm_refusal(member.id, NOSPACE_ALARM), None);
+    assert_eq!(
+        etcd.reason_not_to_disarm_alarm(member.id, NOSPACE_ALARM),
+        None
+    );
     cluster
         .disarm_alarm(&at, member.id, NOSPACE_ALARM)
         .await
@@ -136,7 +142,7 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     cluster
         .raise_alarm(own, member.id, AlarmType::Corrupt)
         .await;
-    assert!(cluster.is_alarmed(own).await);
+    assert!(cluster.has_leader_and_active_alarm(own).await);
     let etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert_eq!(etcd.members[0].alarms, ["CORRUPT"]);
     assert!(
@@ -152,7 +158,7 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
         .disarm_alarm(&at, member.id, "CORRUPT")
         .await
         .unwrap();
-    assert!(!cluster.is_alarmed(own).await);
+    assert!(!cluster.has_leader_and_active_alarm(own).await);
     // An alarm that names no single member is left for an operator to evaluate.
     cluster
         .raise_alarm(own, CLUSTER_WIDE_ALARM_MEMBER_ID, AlarmType::Corrupt)
@@ -160,12 +166,12 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     assert_eq!(cluster.query_members_report(&at).await.stale_alarms, []);
     let etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert!(
-        etcd.findings()[0]
+        etcd.find_problems()[0]
             .cause
             .contains("cannot determine which member is wrong")
     );
     assert!(
-        etcd.disarm_refusal(CLUSTER_WIDE_ALARM_MEMBER_ID, "CORRUPT")
+        etcd.reason_not_to_disarm_alarm(CLUSTER_WIDE_ALARM_MEMBER_ID, "CORRUPT")
             .is_some()
     );
 }

@@ -190,14 +190,15 @@ impl EtcdMachine {
         observed.etcd.members = report.members;
         observed.etcd.maintenance_lock = report.maintenance_lock;
         observed.etcd.member_at_old_address = report.loopback_only;
-        observed.etcd.alarms_left = report.stale_alarms;
+        observed.etcd.stale_alarms = report.stale_alarms;
         observed.etcd.alarms = report.alarms;
         observed.etcd.told = report.statuses;
         observed.host.addresses = self.facts().addresses;
         observed.orders.restored = open.map_or(EtcdRestoreProgress::Nothing, |operation| {
             self.data.restore_progress(&operation.id)
         });
-        observed.orders.etcd_runs = open.map_or(Probe::Absent, |_| self.data.probe_in_use());
+        observed.orders.etcd_runs =
+            open.map_or(Probe::Absent, |_| self.data.probe_database_file_lock());
         observed.orders.etcd = etcd_operation.map_or(Probe::Absent, Probe::Seen);
         observed.orders.bootstrap_ordered = operation == Some(BootstrapState::Ordered);
         observed.orders.bootstrap_done = operation == Some(BootstrapState::Done);
@@ -343,7 +344,7 @@ impl EtcdMachine {
                 self.data.install_restored(operation, &self.ledger)
             }
             Action::SetEtcdAside { order: operation } => {
-                self.data.set_aside(operation, &self.ledger)
+                self.data.move_current_data_aside(operation, &self.ledger)
             }
             Action::FinishEtcdOrder { order: operation } => Ok(self
                 .data

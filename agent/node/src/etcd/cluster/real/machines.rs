@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::Role;
-use machine_config::generate::{self, ClusterDescription, NodeDescription};
+use machine_config::generate::{self, ClusterGenerationInput, NodeHostnameAndRole};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
@@ -63,18 +63,18 @@ impl Machines {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let address = |index: u8| IpAddr::from(Ipv4Addr::new(127, 80 + index, high, low));
         let names = ["cp1", "cp2", "cp3"];
-        let node = |name: &str| NodeDescription {
+        let node = |name: &str| NodeHostnameAndRole {
             hostname: name.to_owned(),
             role: Role::ControlPlane,
         };
         let secrets = generate::generate_secrets_yaml(SystemTime::now()).unwrap();
         let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes()).unwrap();
-        let description = ClusterDescription {
+        let description = ClusterGenerationInput {
             name: "demo".to_owned(),
             endpoint: "192.0.2.1:6443".to_owned(),
             kubernetes_version: kubernetes_version(),
             nodes: names.map(node).into(),
-            ..ClusterDescription::default()
+            ..ClusterGenerationInput::default()
         };
         let documents =
             generate::generate_node_documents(&description, &secrets, SystemTime::now()).unwrap();

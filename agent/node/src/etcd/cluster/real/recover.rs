@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
 use machine_plan::observed::Probe;
-use machine_plan::recovery::RecoveryPreflight;
+use machine_plan::recovery::EtcdRecoveryContext;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
 
@@ -74,12 +74,12 @@ impl Machines {
         self.until("a new single-member cluster", alone).await;
     }
 
-    async fn survey(&self, at: usize) -> RecoveryPreflight {
+    async fn survey(&self, at: usize) -> EtcdRecoveryContext {
         let machine = &self.machines[at];
         let own = machine.ledger.etcd_membership().unwrap();
         let mut addresses: BTreeSet<_> = machine.others();
         addresses.insert(machine.address());
-        RecoveryPreflight {
+        EtcdRecoveryContext {
             name: machine.name.clone(),
             peer_url: machine.desired().etcd.peer_url,
             own_id: own.map(|own| own.id),
@@ -88,7 +88,7 @@ impl Machines {
                 .observe_members_alarms_and_lock(&addresses)
                 .await,
             data: Probe::Seen(()),
-            set_aside: machine.data.set_aside_operation_ids(),
+            set_aside: machine.data.list_operations_that_moved_data_aside(),
             endpoint_responds: false,
             has_remote_api_servers: false,
             bootstrapping: false,
@@ -110,10 +110,10 @@ async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
     machines.put(0, "after");
     let last = machines.revision(0);
     let healthy = machines.survey(0).await;
-    assert_eq!(healthy.etcd.findings(), []);
+    assert_eq!(healthy.etcd.find_problems(), []);
     assert!(
         healthy
-            .safety_refusal(&RecoverySource::Data)
+            .reason_recovery_is_unsafe(&RecoverySource::Data)
             .unwrap()
             .contains("etcd has a quorum and needs no recovery: 3 of 3 voters")
     );
@@ -137,14 +137,14 @@ async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
     machines.power_off(1).await;
     let two = machines.survey(0).await;
     assert!(
-        two.safety_refusal(&RecoverySource::Data)
+        two.reason_recovery_is_unsafe(&RecoverySource::Data)
             .unwrap()
             .contains("2 of 3 voters respond")
     );
     machines.power_off(2).await;
     let alone = machines.survey(0).await;
     assert_eq!(
-        alone.safety_refusal(&RecoverySource::Data),
+        alone.reason_recovery_is_unsafe(&RecoverySource::Data),
         None,
         "{:?}",
         alone.etcd
@@ -163,7 +163,7 @@ async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
         Some("cp1")
     );
     assert_eq!(cluster.find_running_member(&others).await, None);
-    let findings = format!("{:?}", alone.etcd.findings());
+    let findings = format!("{:?}", alone.etcd.find_problems());
     assert!(
         findings.contains("1 of 3 voters respond, and a quorum needs 2"),
         "{findings}"
@@ -187,7 +187,10 @@ async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
     let back = RecoverySource::Aside { order };
     let survey = machines.survey(0).await;
     assert_eq!(
-        (survey.hard_refusal(&back), survey.safety_refusal(&back)),
+        (
+            survey.reason_recovery_is_impossible(&back),
+            survey.reason_recovery_is_unsafe(&back)
+        ),
         (None, None)
     );
     machines.recover_with_kills(back).await;
@@ -254,7 +257,7 @@ async fn lost_quorum_is_recovered_from_local_data_and_from_a_snapshot() {
     machines.until_three_voters().await;
     assert!((0..3).all(|index| machines.has_key(index, "before")));
     let survey = machines.survey(2).await;
-    assert_eq!(survey.etcd.findings(), []);
+    assert_eq!(survey.etcd.find_problems(), []);
     for seen in &survey.etcd.members {
         let cluster = &machines.machines[0].cluster;
         cluster

@@ -133,7 +133,7 @@ async fn drain_evicts_pods_and_respects_pod_disruption_budgets() {
 
     // A reset deletes the Node only if the machine has annotated it with the same operation ID.
     let delete = async |operation| {
-        crate::provision::reset::node::delete_reset_node(&client, "w1", operation).await
+        crate::provision::reset::node::delete_node_if_marked_reset(&client, "w1", operation).await
     };
     assert!(delete("reset-1").await.is_err());
     let mark = json!({ "metadata": { "annotations": { "machined/reset": "reset-1" } } });

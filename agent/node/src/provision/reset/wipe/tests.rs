@@ -95,7 +95,7 @@ mod real {
                     .unwrap();
                 let all = plan_steps(
                     &volumes,
-                    &OutdatedDisks::default(),
+                    &OutOfSyncMirrorDisks::default(),
                     &wipe,
                     &[observed_disk(&data_disk)],
                 );
@@ -163,7 +163,7 @@ mod real {
             for (part, name) in old_disk.partitions.iter_mut().zip(["esp", "etcd", "state"]) {
                 part.name = name.to_owned();
             }
-            let outdated = OutdatedDisks {
+            let outdated = OutOfSyncMirrorDisks {
                 attached: SystemVolume::ALL
                     .map(|volume| (old_disk.clone(), volume))
                     .into(),
@@ -215,7 +215,7 @@ mod real {
             |var| {
                 let stored = var.join("lib/machined-not-wiped");
                 let report = |boot| {
-                    crate::provision::reset::not_wiped::take_stored_condition(
+                    crate::provision::reset::not_wiped::take_skipped_disks_condition(
                         &stored,
                         &run.path().join(boot),
                     )

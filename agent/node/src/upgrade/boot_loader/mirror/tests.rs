@@ -1,10 +1,12 @@
 //! Upgrades a machine with two boot partitions, with a power cut after every disk step.
 
-use machine_plan::boot_entries::{BootEntry, BootEntryStatus, BootTarget, ReachablePeers};
+use machine_plan::boot_entries::{
+    BootEntry, BootEntryStatus, BootTarget, GatewayAndPeerReachability,
+};
 
 use super::*;
 use crate::durable::steps;
-use crate::upgrade::boot_loader::confirm_entry;
+use crate::upgrade::boot_loader::mark_entry_good;
 
 const NEW_IMAGE: &str = "EFI/machined/2.efi";
 
@@ -47,7 +49,7 @@ fn boot(own: &Path, other: &Path, new_version_works: bool) -> anyhow::Result<()>
             && entry.status != BootEntryStatus::Good
     });
     match on_trial {
-        Some(entry) if new_version_works => confirm_entry(own, entry)?,
+        Some(entry) if new_version_works => mark_entry_good(own, entry)?,
         Some(entry) => rename_entry(own, entry, &entry.marked_failed())?,
         None => {}
     }
@@ -61,15 +63,16 @@ fn upgrade_on_two_disks_ends_with_the_same_version_on_both_after_any_power_cut()
             let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
             let roots = [dirs[0].path(), dirs[1].path()];
             for root in roots {
-                esp::tests::image(root, "usrhash=old");
+                esp::tests::write_test_kernel_image(root, "usrhash=old");
             }
-            esp::tests::image_at(roots[0], NEW_IMAGE, "usrhash=new");
+            esp::tests::write_test_kernel_image_at(roots[0], NEW_IMAGE, "usrhash=new");
             let target = BootTarget {
                 image: NEW_IMAGE.to_owned(),
                 version: Some("2.0.0".parse().unwrap()),
                 arguments: None,
             };
-            let entry = BootEntry::new_trial_entry(&[], target, ReachablePeers::default());
+            let entry =
+                BootEntry::new_trial_entry(&[], target, GatewayAndPeerReachability::default());
             steps::record(count);
             let completed = (|| {
                 copy(roots[0], roots[1])?;
@@ -83,14 +86,17 @@ fn upgrade_on_two_disks_ends_with_the_same_version_on_both_after_any_power_cut()
             let is_good = |entry: &BootEntry| entry.status == BootEntryStatus::Good;
             let was_kept = entries().iter().flatten().any(is_good);
             for root in roots {
-                assert!(next_usr_hash(root).is_ok(), "a disk does not boot: {case}");
+                assert!(
+                    next_boot_usr_verity_hash(root).is_ok(),
+                    "a disk does not boot: {case}"
+                );
             }
 
             boot(roots[next_disk], roots[1 - next_disk], works).unwrap();
             let [first, second] = entries();
             assert_eq!(first, second, "{case}");
             assert!(!first.iter().any(BootEntry::is_on_trial), "{case}");
-            let versions = roots.map(|root| next_usr_hash(root).unwrap());
+            let versions = roots.map(|root| next_boot_usr_verity_hash(root).unwrap());
             assert_eq!(versions[0], versions[1], "{case}");
             assert!(
                 works || versions[0] == "old",
@@ -112,9 +118,9 @@ fn upgrade_on_two_disks_ends_with_the_same_version_on_both_after_any_power_cut()
 fn removed_version_and_replaced_kernel_image_are_copied_to_the_second_disk() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (first, second) = (dirs[0].path(), dirs[1].path());
-    esp::tests::image_at(first, NEW_IMAGE, "usrhash=rebuilt");
-    esp::tests::image_at(second, NEW_IMAGE, "usrhash=earlier");
-    esp::tests::image(second, "usrhash=old");
+    esp::tests::write_test_kernel_image_at(first, NEW_IMAGE, "usrhash=rebuilt");
+    esp::tests::write_test_kernel_image_at(second, NEW_IMAGE, "usrhash=earlier");
+    esp::tests::write_test_kernel_image(second, "usrhash=old");
     copy(first, second).unwrap();
     assert_eq!(
         esp::list_kernel_images(second),

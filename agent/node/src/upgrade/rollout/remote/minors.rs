@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use machine_plan::minor_versions::{
-    BundledMinorVersions, ComponentMinors, MinorUpgrade, MinorVersionStatus,
+    BundledMinorVersions, DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus,
 };
 use machine_plan::rollout::{MachineProgress, RequestOutcome, RolloutSettings};
 use machined_proto::v1;
@@ -28,7 +28,7 @@ fn upgrade_request(upgrade: MinorUpgrade, mode: v1::RaiseMode) -> v1::RaiseMinor
 }
 
 /// Queries a machine's minor versions. Returns `None` if its agent does not implement the call.
-pub(super) async fn query_minors(
+pub(super) async fn query_minor_versions(
     client: &mut MachineServiceClient<Channel>,
 ) -> Result<Option<MinorVersionStatus>, RemoteError> {
     let response = match client.get_minors(v1::GetMinorsRequest {}).await {
@@ -40,7 +40,7 @@ pub(super) async fn query_minors(
     let part = |one: v1::PartMinor| {
         Some((
             one.part.parse().ok()?,
-            ComponentMinors {
+            DesiredAndRunningMinor {
                 desired: minor(one.desired)?,
                 reported: minor(one.answers),
             },
@@ -56,7 +56,7 @@ pub(super) async fn query_minors(
     }))
 }
 
-pub(super) async fn minor_preflight(
+pub(super) async fn run_minor_upgrade_preflight(
     client: &mut MachineServiceClient<Channel>,
     upgrade: MinorUpgrade,
 ) -> Result<Vec<String>, RemoteError> {

@@ -77,7 +77,7 @@ async fn begin_rollout_from_node_list(client: &KubeClient) -> Rollout {
 async fn assert_record_writes_detect_conflicts(client: &KubeClient, rollout: Rollout) {
     let conflicts = async |revision| {
         matches!(
-            record::seal_and_write_record(client, &rollout, revision).await,
+            record::sign_and_write_record(client, &rollout, revision).await,
             Err(RecordError::Changed)
         )
     };
@@ -86,7 +86,7 @@ async fn assert_record_writes_detect_conflicts(client: &KubeClient, rollout: Rol
         conflicts(Some("1")).await,
         "an update must not recreate a deleted record"
     );
-    record::seal_and_write_record(client, &rollout, None)
+    record::sign_and_write_record(client, &rollout, None)
         .await
         .unwrap();
     assert!(conflicts(None).await);
@@ -95,7 +95,7 @@ async fn assert_record_writes_detect_conflicts(client: &KubeClient, rollout: Rol
         .rollout
         .apply_command(RolloutControlCommand::Pause, "ann")
         .unwrap();
-    record::seal_and_write_record(client, &paused, Some(&first.revision))
+    record::sign_and_write_record(client, &paused, Some(&first.revision))
         .await
         .unwrap();
     assert!(conflicts(Some(&first.revision)).await);

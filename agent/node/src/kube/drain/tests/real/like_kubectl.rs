@@ -238,7 +238,7 @@ async fn our_drain(case: &Case<'_>, budget: Duration, events: &Mutex<String>) ->
         drain
             .run_pass(&Ok(case.client.clone()), &case.name, &report)
             .await;
-        if drain.status.is_over() {
+        if drain.status.is_finished_or_timed_out() {
             return drain.status.held.is_empty();
         }
         sleep(POLL).await;
