@@ -110,7 +110,7 @@ macos: setup
 outdated image=(cache / "current-image"):
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot join learner load endpoint balancer agents look secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption join learner load endpoint balancer agents look secrets sizes.
 [group('more checks')]
 bench *parts: release
     image/bench.sh target/release/machined target/release/machinectl {{ parts }}
@@ -211,7 +211,7 @@ e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namesp
 [private]
 e2e-booted filter="": test-images (run-suite "stories" filter)
 
-# faults, joining workers, volumes, RAID1, add-ons, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
+# faults, joining workers, volumes, RAID1, encryption, add-ons, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
 [private]
 e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
     @.ci/tool docker-registry >/dev/null

@@ -62,6 +62,7 @@ nav:
           - operations/registries.md
           - operations/disks.md
           - operations/raid.md
+          - operations/encryption.md
           - operations/endpoint.md
           - operations/addons.md
       - Upgrade:

@@ -155,7 +155,7 @@ debian_unpacked() {
         for package in "$work"/archives/*.deb; do dpkg-deb -x "$package" "$work/root" || die "cannot unpack $package"; done
         mv -T "$work/root" "$place"
         rm -rf "$work"
-        keep_newest 2 "$store"
+        keep_newest 3 "$store"
     fi
     exec {lock}>&-
     echo "$place"

@@ -5,7 +5,7 @@ use std::ops::Range;
 use machine_pki::{REDACTED, Secret};
 
 use crate::machine::MachineConfig;
-use crate::secrets::ClusterSecrets;
+use crate::secrets::{ClusterSecrets, MachineRecoveryKey};
 
 /// A validated document stream: a machine config and, optionally, the cluster secrets.
 #[derive(Debug, Clone, PartialEq)]
@@ -21,6 +21,13 @@ pub struct ConfigBundle {
 }
 
 impl ConfigBundle {
+    /// Returns the machine's disk recovery key, if the config has `machine.encryption` and secrets.
+    #[must_use]
+    pub fn disk_recovery_key(&self) -> Option<&MachineRecoveryKey> {
+        let key = self.secrets.as_ref()?.disk_recovery.machine_key.as_ref();
+        key.filter(|_| self.config.encrypts_disks())
+    }
+
     /// Returns the original text, including comments, with every secret replaced by `<redacted>`.
     #[must_use]
     pub fn redacted_yaml(&self) -> String {

@@ -6,6 +6,7 @@
 mod config;
 mod encryption;
 mod patch;
+mod recovery;
 mod secrets;
 
 use std::collections::BTreeSet;
@@ -19,13 +20,11 @@ use crate::types::Role;
 use config::render_machine_config_yaml;
 pub use encryption::{KeyRotationStep, replace_encryption_keys_in_yaml};
 pub use patch::ConfigPatch;
-use secrets::{
-    control_plane_secrets, etcd_machine_secrets, issue_worker_identity,
-    require_complete_secrets_and_load_ca, worker_secrets,
-};
+pub use recovery::{render_disk_recovery_yaml, replace_disk_recovery_in_yaml};
 pub use secrets::{
     generate_secrets_with_external_etcd, generate_secrets_yaml, render_secrets_yaml,
 };
+use secrets::{require_complete_secrets_and_load_ca, secrets_for_machine};
 
 /// The input for generating a cluster's configs. A field that is `None` keeps the config's default.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -52,6 +51,8 @@ pub struct ClusterGenerationInput {
     pub image: Option<String>,
     /// Whether pods may be scheduled on control plane machines.
     pub allow_scheduling_on_control_planes: bool,
+    /// Whether the machines encrypt their disks.
+    pub encrypt_disks: bool,
     /// The subnets from which each machine selects its node IP.
     pub node_subnets: Vec<String>,
     /// The control plane addresses that are known in advance. Omitted from the config of a single
@@ -144,11 +145,6 @@ pub fn generate_node_documents(
 ) -> Result<Vec<NodeConfigAndSecrets>, GenerateError> {
     let id = &cluster_id_from_machine_ca(secrets)?;
     let machine_ca = require_complete_secrets_and_load_ca(secrets)?;
-    let control_plane_text = render_secrets_yaml(&control_plane_secrets(
-        secrets,
-        !cluster.etcd_endpoints.is_empty(),
-    )?);
-    let mut worker_subset = worker_secrets(secrets);
     let mut names = BTreeSet::new();
     let mut validated_roles = BTreeSet::new();
     let mut generated = Vec::with_capacity(cluster.nodes.len());
@@ -160,61 +156,33 @@ pub fn generate_node_documents(
         }
         let config =
             patch::apply_patches(render_machine_config_yaml(cluster, node, id), cluster, node)?;
+        let validate = |text: &str| {
+            crate::parse_and_validate(text.as_bytes()).map_err(|problems| {
+                GenerateError::InvalidConfig {
+                    hostname: node.hostname.clone(),
+                    problems: patch::add_patch_positions_to_problems(
+                        problems.without_positions(),
+                        cluster,
+                        node,
+                    ),
+                }
+            })
+        };
+        let subset = secrets_for_machine(&validate(&config)?.config, secrets, &machine_ca, now)?;
         let documents = NodeConfigAndSecrets {
             hostname: node.hostname.clone(),
             role: node.role,
-            secrets: match node.role {
-                Role::ControlPlane => control_plane_text.clone(),
-                Role::Etcd => render_secrets_yaml(&etcd_machine_secrets(secrets)?),
-                Role::Worker => {
-                    let sans = effective_sans(&config, cluster);
-                    worker_subset.machine_identity = Some(issue_worker_identity(
-                        &machine_ca,
-                        &node.hostname,
-                        &sans,
-                        now,
-                    )?);
-                    render_secrets_yaml(&worker_subset)
-                }
-            },
+            secrets: render_secrets_yaml(&subset),
             config,
         };
         // Machines of the same role share their keys, so validating the keys once per role is
         // enough.
-        let first = validated_roles.insert(node.role.as_str());
-        let stream = if first {
-            documents.to_yaml_stream()
-        } else {
-            Secret::new(documents.config.clone())
-        };
-        crate::parse_and_validate(stream.expose().as_bytes()).map_err(|problems| {
-            GenerateError::InvalidConfig {
-                hostname: node.hostname.clone(),
-                problems: patch::add_patch_positions_to_problems(
-                    problems.without_positions(),
-                    cluster,
-                    node,
-                ),
-            }
-        })?;
+        if validated_roles.insert(node.role.as_str()) {
+            validate(documents.to_yaml_stream().expose())?;
+        }
         generated.push(documents);
     }
     Ok(generated)
-}
-
-/// Returns the machine API's SANs from the patched config, or from the cluster description if that
-/// config is invalid.
-fn effective_sans(config: &str, cluster: &ClusterGenerationInput) -> Vec<String> {
-    let read = crate::parse_and_validate(config.as_bytes());
-    let from_config = read.map(|bundle| {
-        bundle
-            .config
-            .machine_api_cert_sans()
-            .iter()
-            .map(ToString::to_string)
-            .collect()
-    });
-    from_config.unwrap_or_else(|_| cluster.cert_sans.clone())
 }
 
 /// Derives the cluster ID from the public key of the machine CA.
@@ -247,25 +215,12 @@ pub fn attach_secrets_for_role(
         crate::parse_and_validate(config.as_bytes()).map_err(invalid_config("the machine"))?;
     let hostname = bundle.config.hostname().to_string();
     let role = bundle.config.role();
-    let role_secrets = match role {
-        Role::ControlPlane => {
-            let external = bundle.config.external_etcd_endpoints().is_some();
-            render_secrets_yaml(&control_plane_secrets(secrets, external)?)
-        }
-        Role::Etcd => render_secrets_yaml(&etcd_machine_secrets(secrets)?),
-        Role::Worker => {
-            let sans = bundle
-                .config
-                .machine_api_cert_sans()
-                .iter()
-                .map(ToString::to_string);
-            let sans = sans.collect::<Vec<_>>();
-            let mut worker_subset = worker_secrets(secrets);
-            worker_subset.machine_identity =
-                Some(issue_worker_identity(&machine_ca, &hostname, &sans, now)?);
-            render_secrets_yaml(&worker_subset)
-        }
-    };
+    let role_secrets = render_secrets_yaml(&secrets_for_machine(
+        &bundle.config,
+        secrets,
+        &machine_ca,
+        now,
+    )?);
     let documents = NodeConfigAndSecrets {
         hostname,
         role,

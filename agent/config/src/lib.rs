@@ -64,9 +64,9 @@ pub use rules::{
 pub use schema::json_schema;
 pub use scrubber::SecretScrubber;
 pub use secrets::{
-    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials,
-    MACHINE_CERT_ORGANIZATION, RegistryCredentials, ServiceAccountKeyPair, UserCredentials,
-    WorkerCertAndKey,
+    CaCertAndOptionalKey, ClusterSecrets, DiskRecoverySecrets, EncryptionKeys,
+    ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION, MachineRecoveryKey, RegistryCredentials,
+    ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
 };
 pub use seed_network::{is_cloud_init_network_config, parse_cloud_init_network_config};
 pub use types::{

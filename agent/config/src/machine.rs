@@ -21,6 +21,7 @@ pub struct MachineConfig {
     pub(crate) hostname: Hostname,
     pub(crate) install_disk: DiskSelector,
     pub(crate) install_mirror: Option<DiskSelector>,
+    pub(crate) disk_unlock: Option<crate::types::DiskUnlockMethod>,
     pub(crate) volumes: Vec<DataVolume>,
     pub(crate) network: NetworkSettings,
     pub(crate) node_ip_subnets: Vec<Cidr>,
@@ -87,6 +88,12 @@ impl MachineConfig {
     #[must_use]
     pub fn mirror_disk_selector(&self) -> Option<&DiskSelector> {
         self.install_mirror.as_ref()
+    }
+
+    /// Whether the config has `machine.encryption`.
+    #[must_use]
+    pub const fn encrypts_disks(&self) -> bool {
+        self.disk_unlock.is_some()
     }
 
     /// The data disks and their mount points.

@@ -67,6 +67,7 @@ pub(crate) fn parse_config_with_options(
             role: rules::role_if_valid(&found.1, &report),
             hostname: rules::hostname_if_valid(&found.1, &report),
             external_etcd: rules::uses_external_etcd(&found.1, &report),
+            encrypts_disks: found.1.machine.encryption.is_some(),
             uploads_backups: rules::uploads_etcd_backups_to_s3(&found.1),
         };
         config = rules::validate_machine_config(found.1, &mut report);

@@ -70,8 +70,8 @@ mod tests {
         let scrubber = SecretScrubber::new([&secrets]);
         let values: Vec<_> = secrets.secret_values().collect();
         // The secrets are four CA keys, the service account key, the bootstrap token, the
-        // encryption key and two passwords.
-        assert_eq!(values.len(), 9);
+        // encryption key, the disk recovery secret and two passwords.
+        assert_eq!(values.len(), 10);
         for secret in values {
             let escaped = secret.expose().replace('\n', "\\n");
             for logged in [secret.expose(), &escaped] {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use machine_pki::{CaKind, CertificateAuthority, Secret};
+use machine_pki::{
+    CaKind, CertificateAuthority, RecoveryKey, Secret, recovery_secret_from_private_key,
+};
 
 /// The organization (`O=`) in a machine's own certificate. It is the same for all roles.
 pub const MACHINE_CERT_ORGANIZATION: &str = "machined:node";
 
-/// The cluster secrets that one machine holds. Only [`crate::parse_data_area`] and [`crate::parse_secrets_file`]
+/// The cluster secrets that one machine holds. Only [`crate::parse_and_validate`] and [`crate::parse_secrets_file`]
 /// construct this type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterSecrets {
@@ -32,12 +34,41 @@ pub struct ClusterSecrets {
     pub bootstrap_token: Option<Secret>,
     /// The keys that encrypt Kubernetes Secrets at rest in etcd. Only control planes have them.
     pub encryption: EncryptionKeys,
+    /// The secrets that unlock encrypted disks without a TPM.
+    pub disk_recovery: DiskRecoverySecrets,
     /// Container registry credentials, by registry host. Empty on machines with the role `etcd`.
     pub registries: BTreeMap<String, RegistryCredentials>,
     /// The credentials for the outgoing HTTP proxy.
     pub proxy: Option<UserCredentials>,
     /// The S3 access key ID and secret key for uploading etcd backups. Workers never have them.
     pub backup_store: Option<UserCredentials>,
+}
+
+/// The secrets that unlock encrypted disks without a TPM.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct DiskRecoverySecrets {
+    /// The secret from which every machine's key is derived. Only the cluster's secrets file needs it.
+    pub cluster_secret: Option<Secret>,
+    /// The key of one machine with encrypted disks.
+    pub machine_key: Option<MachineRecoveryKey>,
+}
+
+/// A disk recovery key, and the machine for which it was derived.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MachineRecoveryKey {
+    pub hostname: String,
+    pub key: RecoveryKey,
+}
+
+impl MachineRecoveryKey {
+    /// Derives a machine's key from the cluster's recovery secret.
+    #[must_use]
+    pub fn derive(cluster_secret: &Secret, hostname: &str) -> Self {
+        Self {
+            hostname: hostname.to_owned(),
+            key: RecoveryKey::derive(cluster_secret, hostname),
+        }
+    }
 }
 
 /// The keys that encrypt Kubernetes Secrets at rest in etcd. Each key is 32 bytes, base64-encoded.
@@ -142,6 +173,24 @@ impl ClusterSecrets {
         let pair = self.ca(kind)?;
         CertificateAuthority::from_pem(kind, &pair.certificate, pair.key.as_ref()?).ok()
     }
+
+    /// Returns the secret from which the machines' recovery keys are derived. `self` must be the
+    /// cluster's secrets file.
+    ///
+    /// A file from before disk encryption has no such secret, so the secret is derived from the
+    /// machine CA's key, and every copy of that file stays usable. Code that replaces the machine
+    /// CA must first store this value as `diskRecoverySecret`.
+    #[must_use]
+    pub fn effective_disk_recovery_secret(&self) -> Option<Secret> {
+        let from_ca = || {
+            self.machine_ca
+                .key
+                .as_ref()
+                .map(recovery_secret_from_private_key)
+        };
+        self.disk_recovery.cluster_secret.clone().or_else(from_ca)
+    }
+
     /// Returns every confidential value: private keys, the bootstrap token, encryption keys and
     /// passwords.
     pub fn secret_values(&self) -> impl Iterator<Item = &Secret> {
@@ -158,6 +207,8 @@ impl ClusterSecrets {
             self.bootstrap_token.as_ref(),
             self.external_etcd.as_ref().map(|client| &client.key),
             self.machine_identity.as_ref().map(|own| &own.key),
+            self.disk_recovery.cluster_secret.as_ref(),
+            (self.disk_recovery.machine_key.as_ref()).map(|own| own.key.passphrase()),
         ];
         let clients = self.registries.values();
         let clients = clients.filter_map(|client| Some(&client.certificate.as_ref()?.1));

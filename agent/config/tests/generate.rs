@@ -9,8 +9,8 @@ use machine_config::generate::{
     generate_secrets_with_external_etcd, generate_secrets_yaml,
 };
 use machine_config::{
-    CaCertAndOptionalKey, EtcdRunAs, KubernetesVersion, NetworkAddon, Role, parse_and_validate,
-    parse_secrets_file,
+    CaCertAndOptionalKey, ClusterSecrets, DiskRecoverySecrets, EtcdRunAs, KubernetesVersion,
+    NetworkAddon, Role, parse_and_validate, parse_secrets_file,
 };
 
 fn demo(nodes: Vec<NodeHostnameAndRole>) -> ClusterGenerationInput {
@@ -50,7 +50,11 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
         panic!("expected 2 configs, got {}", generated.len())
     };
     let cp_bundle = parse_and_validate(cp.to_yaml_stream().expose().as_bytes()).unwrap();
-    assert_eq!(cp_bundle.secrets.as_ref(), Some(&cluster));
+    let without_recovery_secret = ClusterSecrets {
+        disk_recovery: DiskRecoverySecrets::default(),
+        ..cluster.clone()
+    };
+    assert_eq!(cp_bundle.secrets, Some(without_recovery_secret));
     assert_eq!(cp_bundle.config.network_addon(), &NetworkAddon::None);
     assert!(cp_bundle.config.allow_scheduling_on_control_planes());
     let keys = worker

@@ -7,6 +7,7 @@
 mod cluster;
 mod components;
 mod documents;
+mod encryption;
 mod environment;
 mod expression;
 mod features;

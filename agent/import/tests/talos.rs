@@ -589,3 +589,34 @@ fn firewall_rule_with_an_exception_is_reported_and_opens_no_port() {
         &["this rule is not imported"],
     );
 }
+
+#[test]
+fn tpm_encryption_is_imported_and_other_key_types_are_explained() {
+    let volume = |name: &str, keys: &str| {
+        let fields = format!("name: {name}\nencryption: {{provider: luks2, keys: [{keys}]}}");
+        document("VolumeConfig", &fields)
+    };
+    let tpm = volume("STATE", "{slot: 0, tpm: {}}")
+        + &volume("EPHEMERAL", "{slot: 0, tpm: {}, lockToState: true}");
+    assert_imports(
+        &[&control_plane_with(&tpm)],
+        &["unlock: tpm"],
+        &[],
+        &["not a stolen machine"],
+    );
+    let legacy = control_plane_with("").replace(
+        "{type: controlplane}",
+        "{type: controlplane, systemDiskEncryption: {state: {provider: luks2, keys: [{slot: 0, tpm: {}}]}}}",
+    );
+    assert_imports(&[&legacy], &["unlock: tpm"], &[], &["not a stolen machine"]);
+
+    let others = "{slot: 0, nodeID: {}}, {slot: 1, static: {passphrase: correct-horse}}, {slot: 2, kms: {endpoint: kms.lan}}";
+    let others = control_plane_with(&volume("STATE", others));
+    let reasons = [
+        "the UUID is not a secret",
+        "static disk passphrase",
+        "key management server",
+    ];
+    assert_imports(&[&others], &[], &["encryption:", "correct-horse"], &reasons);
+    assert!(!import(&[&others]).unwrap().1.contains("correct-horse"));
+}

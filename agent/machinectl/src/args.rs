@@ -41,7 +41,7 @@ pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
 pub use raid::{RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
 pub use reset::{ResetArgs, WipeTarget};
 pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
-pub use rotate::{RotateCommand, RotateEncryptionKeyArgs};
+pub use rotate::{RecoveryKeyArgs, RotateCommand, RotateEncryptionKeyArgs};
 pub use support::SupportBundleArgs;
 pub use token::{BootstrapTokenUsage, CreateTokenArgs, TokenCommand};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
@@ -156,6 +156,10 @@ pub enum Command {
     /// Rotate a cluster's keys.
     #[command(subcommand)]
     Rotate(RotateCommand),
+    /// Print the key that unlocks a machine's encrypted disks if its TPM cannot.
+    ///
+    /// The key is derived from the cluster's secrets file, so the command needs no running machine.
+    RecoveryKey(RecoveryKeyArgs),
     /// Validate config files, and report all errors.
     Validate {
         /// The config files to validate.

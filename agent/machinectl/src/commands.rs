@@ -20,6 +20,7 @@ mod media;
 mod plan;
 mod power;
 mod raid;
+mod recovery_key;
 mod render;
 mod reset;
 mod rollout;
@@ -52,6 +53,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
             images::print_required_container_images(&documents, output)
         }
         Command::Rotate(command) => rotate::run(&command),
+        Command::RecoveryKey(args) => recovery_key::print_recovery_key(&args),
         Command::Validate { documents, output } => validate::run(&documents, output),
         Command::Render(args) => render::run(&args),
         Command::ApplyConfig(args) => apply::run(common, args).await,

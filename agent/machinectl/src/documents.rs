@@ -281,15 +281,40 @@ pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
     })
 }
 
+/// Whether `new` is valid, and differs from the valid `old` only by this change to its secrets. Both
+/// are a secrets file or a config with its secrets.
+pub fn is_only_change(
+    old: &Secret,
+    new: &Secret,
+    change: impl FnOnce(&mut ClusterSecrets),
+) -> bool {
+    let read = |text: &Secret| {
+        let bytes = text.expose().as_bytes();
+        if machine_config::has_only_secrets(bytes) {
+            return Some((None, machine_config::parse_secrets_file(bytes).ok()?));
+        }
+        let bundle = machine_config::parse_and_validate(bytes).ok()?;
+        Some((Some(bundle.config), bundle.secrets?))
+    };
+    read(old).is_some_and(|(config, mut secrets)| {
+        change(&mut secrets);
+        read(new) == Some((config, secrets))
+    })
+}
+
 /// Returns the config combined with the subset of the cluster secrets that its machine may hold.
-/// Returns `None` for a control plane, a config that already has secrets, or secrets that are not a
-/// whole cluster's.
+/// Returns `None` for a control plane that needs exactly these secrets, a config that already has
+/// secrets, or secrets that are not a whole cluster's.
 fn with_role_secrets(own: &[u8], secrets: &[u8]) -> Option<Vec<u8>> {
     let bundle = machine_config::parse_and_validate(own).ok()?;
-    if bundle.secrets.is_some() || bundle.config.role().is_control_plane() {
+    let all = machine_config::parse_secrets_file(secrets).ok()?;
+    // No machine gets the secret from which the other machines' recovery keys are derived.
+    let needs_all = bundle.config.role().is_control_plane()
+        && !bundle.config.encrypts_disks()
+        && all.disk_recovery.cluster_secret.is_none();
+    if bundle.secrets.is_some() || needs_all {
         return None;
     }
-    let all = machine_config::parse_secrets_file(secrets).ok()?;
     let config = String::from_utf8(own.to_vec()).ok()?;
     let combined = generate::attach_secrets_for_role(config, &all, SystemTime::now()).ok()?;
     Some(combined.to_yaml_stream().expose().as_bytes().to_vec())

@@ -6,8 +6,8 @@ use machine_node::etcd::backup;
 use machine_node::host::hardware_watchdog;
 use machine_node::kube::kubelet_state;
 use machine_node::provision::reset::ResetStep;
-use machine_node::provision::{mirror_boot, mirror_setup, reset};
-use machine_node::storage::{mirror, swap, volumes};
+use machine_node::provision::{conversion, encrypted_boot, mirror_boot, reset};
+use machine_node::storage::{encryption, mirror, swap, volumes};
 use machine_node::upgrade::release::ReleaseStep;
 use machine_node::upgrade::{kernel_arguments, release, trial};
 
@@ -33,8 +33,12 @@ pub enum Command {
     /// Validates a config on stdin. The agent of another version calls this before an upgrade or a rollback.
     Accepts,
     Reset(ResetStep),
-    /// Schedules the conversion of a single disk to a mirror, for a machine's first config.
-    MirrorSetup,
+    /// Schedules the conversion to a mirror or to encrypted volumes, for a machine's first config.
+    DiskSetup,
+    /// Unlocks the encrypted system volumes at boot.
+    Unlock,
+    /// Keeps the TPM's key and the recovery key of each encrypted volume working.
+    DiskKeys,
     /// Starts a mirror's arrays at boot.
     MirrorStart,
     /// Watches a mirror's arrays, and rebuilds them onto a replacement disk.
@@ -68,7 +72,9 @@ impl Command {
             ["reset", "start"] => Self::Reset(ResetStep::Start),
             ["reset", "stay"] => Self::Reset(ResetStep::Cancel),
             ["reset", "wipe"] => Self::Reset(ResetStep::Wipe),
-            ["mirror", "setup"] => Self::MirrorSetup,
+            ["disk-setup"] => Self::DiskSetup,
+            ["unlock"] => Self::Unlock,
+            ["disk-keys"] => Self::DiskKeys,
             ["mirror", "start"] => Self::MirrorStart,
             ["mirror", "monitor"] => Self::MirrorMonitor,
             ["etcd-backup"] => Self::EtcdBackup,
@@ -99,7 +105,9 @@ impl Command {
             Self::Release(step) => runtime.block_on(release::run_release_step(step)),
             Self::Accepts => release::run_config_compatibility_check(),
             Self::Reset(step) => runtime.block_on(reset::run_reset_step(step)),
-            Self::MirrorSetup => runtime.block_on(mirror_setup::prepare_conversion()),
+            Self::DiskSetup => runtime.block_on(conversion::prepare_conversion()),
+            Self::Unlock => runtime.block_on(encrypted_boot::unlock_system_volumes()),
+            Self::DiskKeys => runtime.block_on(encryption::run_disk_key_monitor()),
             Self::MirrorStart => runtime.block_on(mirror_boot::assemble_mirror_at_boot()),
             Self::MirrorMonitor => runtime.block_on(mirror::run_mirror_monitor()),
             Self::EtcdBackup => runtime.block_on(backup::run_backup_job()),

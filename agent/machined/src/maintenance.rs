@@ -14,7 +14,7 @@ use machine_config::installer_data::InstallerData;
 use machine_node::ledger::Ledger;
 use machine_node::network::interfaces;
 use machine_node::provision::install::{Installer, installer_image};
-use machine_node::provision::{mirror_setup, sources};
+use machine_node::provision::sources;
 use machine_node::{EventSink, boot};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
@@ -170,9 +170,10 @@ async fn load_from_sources(
         return Ok(None);
     };
     let accepted = api::validate_discovered_config(found).await?;
-    if mirror_setup::needs_conversion(&accepted.bundle.config) {
-        let scheduled = api::convert_to_mirror_and_reboot(ledger, &accepted).await;
-        scheduled.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
+    let to_error = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
+    if api::needs_disk_conversion(&accepted.bundle.config).map_err(to_error)? {
+        let scheduled = api::convert_disks_and_reboot(ledger, &accepted).await;
+        scheduled.map_err(to_error)?;
         return std::future::pending().await;
     }
     let ledger = Arc::clone(ledger);

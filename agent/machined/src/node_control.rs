@@ -3,10 +3,10 @@
 
 mod bootstrap;
 mod data;
+mod disks;
 mod etcd;
 mod members;
 mod minors;
-mod mirror;
 mod power;
 mod reset;
 mod secrets;

@@ -11,7 +11,7 @@ use machine_config::{ClusterSecrets, RunningComponentVersions};
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::etcd::backup;
 use machine_node::ledger::{ConfigEntry, Ledger};
-use machine_node::storage::{mirror, volumes};
+use machine_node::storage::{encryption, mirror, volumes};
 use machine_node::{Node, NodeError};
 use machine_plan::action::Action;
 use machine_plan::desired::DesiredState;
@@ -211,6 +211,7 @@ impl Reconciler {
             entry.bundle.config.data_volumes(),
         ));
         conditions.extend(mirror::degraded_condition());
+        conditions.extend(encryption::encryption_conditions());
         conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         self.watch
             .update_conditions(&self.board, &self.ledger, entry, pass, stages, conditions)

@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const MAX_EXPOSURE: [(&str, f32); 33] = [
+const MAX_EXPOSURE: [(&str, f32); 35] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -15,10 +15,12 @@ const MAX_EXPOSURE: [(&str, f32); 33] = [
     // These units manage disks, devices and mounts.
     ("machined-cpu-drivers.service", 8.4),
     ("machined-devices.service", 8.4),
-    ("machined-disks.service", 8.4),
+    ("machined-disk-keys.service", 8.6),
+    ("machined-disk-setup.service", 8.4),
+    ("machined-disks.service", 8.5),
+    ("machined-unlock.service", 8.5),
     ("machined-kernel-arguments.service", 8.7),
     ("machined-mirror.service", 8.5),
-    ("machined-mirror-setup.service", 8.4),
     ("machined-places.service", 9.5),
     ("machined-release@.service", 8.7),
     ("machined-reset@.service", 8.4),

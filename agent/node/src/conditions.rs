@@ -63,6 +63,12 @@ pub enum ConditionKind {
     DiskNotWiped,
     /// A mirrored system disk has failed, is missing or is being rebuilt.
     RaidDegraded,
+    /// The TPM could not unlock an encrypted volume in this boot.
+    RecoveryKeyUsed,
+    /// The TPM or the config's recovery key does not unlock an encrypted volume.
+    DiskKeyFailed,
+    /// A NoCloud seed that is attached to an encrypted machine has secrets in clear text.
+    SeedHasSecrets,
     /// A pod writes to a host path that is lost at the next reboot.
     HostPathInMemory,
     /// An action of a reconcile stage failed and will be retried.
@@ -72,7 +78,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 30] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
@@ -98,6 +104,9 @@ impl ConditionKind {
         Self::UpgradeFailed,
         Self::DiskNotWiped,
         Self::RaidDegraded,
+        Self::RecoveryKeyUsed,
+        Self::DiskKeyFailed,
+        Self::SeedHasSecrets,
         Self::HostPathInMemory,
         Self::StageFailed,
     ];
@@ -131,6 +140,9 @@ impl ConditionKind {
             Self::UpgradeFailed => "upgrade-failed",
             Self::DiskNotWiped => "disk-not-wiped",
             Self::RaidDegraded => "raid-degraded",
+            Self::RecoveryKeyUsed => "recovery-key-used",
+            Self::DiskKeyFailed => "disk-key-failed",
+            Self::SeedHasSecrets => "seed-has-secrets",
             Self::HostPathInMemory => "host-path-in-memory",
             Self::StageFailed => "stage-failed",
         }
@@ -207,6 +219,15 @@ impl ConditionKind {
                 "the reset did not wipe the disk, so it still has its data: reset again with --disk SERIAL, or erase it elsewhere"
             }
             Self::RaidDegraded => "replace the failed disk; machinectl raid status lists the disks",
+            Self::RecoveryKeyUsed => {
+                "unless disk-key-failed is reported too, the TPM has been enrolled again; if you did not clear or replace the TPM, find out who did; a reboot ends this condition"
+            }
+            Self::DiskKeyFailed => {
+                "do not reboot without console access; check the TPM in the firmware's settings, and see machinectl logs machined-disk-keys"
+            }
+            Self::SeedHasSecrets => {
+                "detach the seed from the machine and delete it; the machine no longer needs it"
+            }
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
             }

@@ -14,6 +14,7 @@ pub(crate) mod logind;
 pub mod pressure;
 pub(crate) mod programs;
 pub mod systemd;
+pub mod tpm;
 
 use std::path::Path;
 

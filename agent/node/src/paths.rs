@@ -28,6 +28,8 @@ pub const SEED_NETWORK_CONFIG_FILE: &str = "/var/lib/machined/seed-network-confi
 pub const PER_BOOT_NOTES_DIR: &str = "/run/machined";
 /// The runtime state of a mirror. The initrd creates this directory only on a mirrored machine.
 pub const MIRROR_RUNTIME_DIR: &str = "/run/machined-mirror";
+/// The record of the volumes that were unlocked in this boot. It exists only on an encrypted machine.
+pub const ENCRYPTION_RUNTIME_DIR: &str = "/run/machined-encryption";
 /// This file exists while the machine prepares to shut down, and makes it give up the virtual IP.
 pub const SHUTDOWN_MARKER_FILE: &str = "/run/machined/leaving";
 

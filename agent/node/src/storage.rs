@@ -1,7 +1,8 @@
-//! Disks, the layout of the system disks, data volumes, swap and free space.
+//! Disks, the layout of the system disks, encryption, data volumes, swap and free space.
 
 pub mod disk_space;
 pub mod disks;
+pub mod encryption;
 mod fsync;
 pub mod host_paths;
 pub mod layout;

@@ -21,6 +21,8 @@ pub(crate) mod external_etcd;
 pub(crate) mod joiner;
 #[cfg(test)]
 pub(crate) mod space;
+#[cfg(test)]
+pub(crate) mod tpm;
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,8 +1,8 @@
 //! Creates and inspects CAs, leaf certificates and keys. No other crate creates certificates.
 //!
 //! The main entry points are [`CertificateAuthority`], which issues certificates, and
-//! [`inspect_certificate`]. The crate also has enrolment codes, release signature verification and
-//! the [`Secret`] type.
+//! [`inspect_certificate`]. The crate also has enrolment codes, disk recovery keys, release
+//! signature verification and the [`Secret`] type.
 //!
 //! Every generated key is ECDSA P-256 and is exported as PKCS#8. Imported keys, such as another
 //! cluster's CA keys, may also be RSA, P-384 or Ed25519, in PKCS#8, SEC1 or PKCS#1 format. The
@@ -18,6 +18,7 @@ mod inspect;
 mod key;
 pub mod leaf;
 mod random;
+mod recovery_key;
 mod request;
 mod secret;
 mod service_account;
@@ -35,6 +36,7 @@ pub use inspect::{
 };
 pub use leaf::{IssuedCertificate, LeafCertificateSpec, TlsUsage};
 pub use random::{random_bootstrap_token, random_encryption_key, random_id};
+pub use recovery_key::{RecoveryKey, recovery_secret_from_private_key};
 pub use request::CsrWithKey;
 pub use secret::{REDACTED, Secret};
 pub use service_account::ServiceAccountKey;

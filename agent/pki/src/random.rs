@@ -28,7 +28,7 @@ pub fn random_bootstrap_token() -> Result<Secret, PkiError> {
     Ok(Secret::new(format!("{}.{}", *id, *secret)))
 }
 
-/// Generates a 32-byte key for Kubernetes encryption at rest, encoded in base64.
+/// Generates a random 32-byte key, encoded in base64.
 ///
 /// # Errors
 ///

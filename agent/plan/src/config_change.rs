@@ -85,17 +85,86 @@ pub fn check_same_role_and_cluster(
     Ok(())
 }
 
-/// Refuses a mirror on a machine that is in service on a single disk. Converting it would mean
-/// moving file systems that are in use.
+/// Refuses a config whose disk layout differs from that of a machine in service. Converting the
+/// machine would mean moving file systems that are in use, and its keys have already been on the
+/// disk in clear text.
 pub fn check_disk_layout(layout: DiskLayout, new: &MachineConfig) -> Result<(), ConfigConflict> {
-    if layout == DiskLayout::Raid1 || new.mirror_disk_selector().is_none() {
+    const HINT: &str = "run machinectl reset, then apply this config as the machine's first config, and the machine rejoins the cluster; for a cluster's only control plane, first save a snapshot with machinectl etcd snapshot, and restore it with machinectl etcd recover";
+    if !layout.mirrored && new.mirror_disk_selector().is_some() {
+        let message = "cannot add a mirror: this machine is in service on a single disk, and is not converted in place";
+        return Err(conflict("machine.install.mirror", message.to_owned(), HINT));
+    }
+    if !layout.encrypted && new.encrypts_disks() {
+        let message = "cannot turn on disk encryption: this machine is in service on unencrypted disks, and is not converted in place";
+        return Err(conflict("machine.encryption", message.to_owned(), HINT));
+    }
+    check_encryption_is_kept(layout, new)
+}
+
+/// Refuses a config without `machine.encryption` on a machine that has an encrypted volume. Such a
+/// config has no recovery key.
+pub fn check_encryption_is_kept(
+    layout: DiskLayout,
+    new: &MachineConfig,
+) -> Result<(), ConfigConflict> {
+    if !layout.encrypted || new.encrypts_disks() {
         return Ok(());
     }
     Err(conflict(
-        "machine.install.mirror",
-        "cannot add a mirror: this machine is in service on a single disk, and is not converted in place".to_owned(),
-        "run machinectl reset, then apply this config as the machine's first config, and the machine rejoins the cluster; for a cluster's only control plane, first save a snapshot with machinectl etcd snapshot, and restore it with machinectl etcd recover",
+        "machine.encryption",
+        "is missing, but this machine has encrypted volumes, which are not decrypted in place"
+            .to_owned(),
+        "add machine.encryption to the config; to turn encryption off, then run machinectl reset --wipe state,etcd",
     ))
+}
+
+/// Refuses a different disk recovery key in a config rollback or in try mode. Either would bring
+/// back a key that the operator has replaced, and that `machinectl recovery-key` no longer prints.
+pub fn check_same_recovery_key(
+    old: &ConfigBundle,
+    new: &ConfigBundle,
+) -> Result<(), ConfigConflict> {
+    if old.disk_recovery_key() == new.disk_recovery_key() {
+        return Ok(());
+    }
+    Err(conflict(
+        "diskRecoveryKey",
+        "the disk recovery key cannot be changed by a config rollback or in try mode".to_owned(),
+        "apply the config permanently, with the recovery key that the machine should have",
+    ))
+}
+
+/// Refuses a recovery key that an `earlier` config had, because such a key may have leaked. If a key
+/// of the machine does not work, refuses any other change instead: a new key can be added only
+/// through the TPM, so the volumes may still need an earlier key.
+pub fn check_recovery_key_change<'a>(
+    old: &ConfigBundle,
+    new: &ConfigBundle,
+    mut earlier: impl Iterator<Item = &'a ConfigBundle>,
+    key_failure: Option<&str>,
+) -> Result<(), ConfigConflict> {
+    let Some(key) = new
+        .disk_recovery_key()
+        .filter(|key| old.disk_recovery_key() != Some(key))
+    else {
+        return Ok(());
+    };
+    let is_retired = earlier.any(|bundle| bundle.disk_recovery_key() == Some(key));
+    let (message, hint) = match (is_retired, key_failure) {
+        (true, None) => (
+            format!(
+                "the recovery key with ID {} has been replaced on this machine",
+                key.key.id()
+            ),
+            "use the current secrets.yaml and config, or create new keys with machinectl rotate recovery-key",
+        ),
+        (false, Some(why)) => (
+            format!("cannot replace the recovery key while a key does not unlock {why}"),
+            "repair the TPM first, and keep the previous config until then",
+        ),
+        (true, Some(_)) | (false, None) => return Ok(()),
+    };
+    Err(conflict("diskRecoveryKey", message, hint))
 }
 
 /// Refuses an etcd downgrade, because etcd cannot open data written by a newer version. Also

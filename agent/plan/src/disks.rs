@@ -71,6 +71,8 @@ pub struct DiskPartition {
     pub formatted: bool,
     /// Whether the partition is a member of a software RAID array.
     pub raid_member: bool,
+    /// Whether the partition holds a NoCloud seed.
+    pub seed: bool,
 }
 
 /// What a disk contains. This determines whether the disk may be overwritten.
@@ -270,6 +272,25 @@ pub fn locate_volume<'a>(
         &format!("cannot create the data volume on disk {}: {why}", disk.path),
         next,
     ))
+}
+
+/// The GPT name of an encrypted volume's partition until the volume has been created completely.
+pub const UNFINISHED_VOLUME_NAME: &str = "machined:unfinished";
+
+/// Like [`locate_volume`], for an encrypted volume. A partition with the volume's name is never
+/// recreated, because its header may be damaged and repairable.
+pub fn locate_encrypted_volume<'a>(
+    disks: &'a [Disk],
+    wanted: &DataVolume,
+) -> Result<VolumeLocation<'a>, DiskSelectionError> {
+    let disk = find_single_disk(disks, &wanted.disk)?;
+    match disk.partitions.as_slice() {
+        [only] if only.name == wanted.name => Ok(VolumeLocation::Existing(only)),
+        [only] if only.name == UNFINISHED_VOLUME_NAME && disk.unusable.is_none() => {
+            Ok(VolumeLocation::ToCreate(disk))
+        }
+        _ => locate_volume(disks, wanted),
+    }
 }
 
 /// Whether any disk matches the selector.
@@ -532,6 +553,36 @@ pub(crate) mod tests {
         assert!(at("9", "data", true).is_err());
         let is_there = |serial: &str| any_disk_matches(&all, &wanted(serial, "data", false).disk);
         assert!(is_there("1") && !is_there("9"));
+    }
+
+    #[test]
+    fn encrypted_volume_is_recreated_if_unfinished_but_never_if_its_header_is_damaged() {
+        let wanted = DataVolume {
+            name: "etcd".to_owned(),
+            disk: selector_with(|wish| wish.serial = Some("1".to_owned())),
+            mount_path: "/var/lib/etcd".to_owned(),
+            bytes: None,
+            erase: true,
+        };
+        let mut all = [disk(
+            "/dev/a",
+            "1",
+            480,
+            DiskContents::Data("a partition".to_owned()),
+        )];
+        all[0].partitions = vec![DiskPartition {
+            name: "etcd".to_owned(),
+            ..DiskPartition::default()
+        }];
+        let found = locate_encrypted_volume(&all, &wanted);
+        assert_eq!(found, Ok(VolumeLocation::Existing(&all[0].partitions[0])));
+        all[0].partitions[0].name = UNFINISHED_VOLUME_NAME.to_owned();
+        let wanted = DataVolume {
+            erase: false,
+            ..wanted
+        };
+        let found = locate_encrypted_volume(&all, &wanted);
+        assert_eq!(found, Ok(VolumeLocation::ToCreate(&all[0])));
     }
 
     #[test]

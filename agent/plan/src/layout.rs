@@ -1,8 +1,8 @@
 //! Describes how a machine stores its two system volumes, `etcd` and `state`.
 //!
-//! Each volume is a stack of layers: a partition on each system disk, an optional RAID1 array, and
-//! an ext4 file system. The layout is chosen when the volumes are created, and lasts until the
-//! machine is installed again.
+//! Each volume is a stack of layers: a partition on each system disk, an optional RAID1 array,
+//! optional LUKS2 encryption, and an ext4 file system. The layout is chosen when the volumes are
+//! created. A mirror lasts until the machine is installed again, and encryption until a reset.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,21 +25,32 @@ const STATE_BYTES_PER_ETCD_BYTE: u64 = 10;
 
 /// The layers between the system volumes' partitions and their file systems.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum DiskLayout {
-    /// Each volume is a partition of the only system disk. Every release supports this layout.
-    #[default]
-    Single,
-    /// Each volume is an md RAID1 array of one partition on each of two disks.
-    Raid1,
+pub struct DiskLayout {
+    /// Whether each volume is an md RAID1 array of one partition on each of two disks.
+    pub mirrored: bool,
+    /// Whether any volume is encrypted with LUKS2.
+    pub encrypted: bool,
 }
 
 impl DiskLayout {
+    /// Each volume is a plain partition of the only system disk. Every release supports this layout.
+    pub const SINGLE: Self = Self {
+        mirrored: false,
+        encrypted: false,
+    };
+
+    /// Each volume is an unencrypted RAID1 array.
+    pub const RAID1: Self = Self {
+        mirrored: true,
+        encrypted: false,
+    };
+
     /// Returns the layers that a release must list in its manifest to boot from this layout.
-    pub const fn required_layers(self) -> &'static [&'static str] {
-        match self {
-            Self::Single => &[],
-            Self::Raid1 => &["raid1"],
-        }
+    pub fn required_layers(self) -> impl Iterator<Item = &'static str> {
+        let layers = [(self.mirrored, "raid1"), (self.encrypted, "luks2")];
+        layers
+            .into_iter()
+            .filter_map(|(is_used, name)| is_used.then_some(name))
     }
 }
 

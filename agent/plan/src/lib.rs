@@ -21,6 +21,7 @@ pub mod desired;
 pub mod digest;
 pub mod disks;
 pub mod drain;
+pub mod encryption;
 pub mod etcd_health;
 pub mod etcd_operation;
 pub mod extra_settings;

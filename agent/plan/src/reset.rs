@@ -79,7 +79,7 @@ pub struct StorageInventory {
     pub disks: Vec<Disk>,
     /// The device path of the state partition. On a mirror, either disk's.
     pub state_partition: String,
-    /// Whether the etcd and state partitions are mirrored.
+    /// Whether the etcd and state volumes are mirrored or encrypted.
     pub layout: DiskLayout,
     /// The config's selector for the disk with etcd's data, unless that data is on the system disk.
     pub etcd_disk: Option<DiskSelector>,
@@ -140,7 +140,7 @@ pub fn preview_reset(
         let described: Vec<_> = system_disks.iter().copied().map(describe_disk).collect();
         described.join(" and ")
     };
-    if storage.layout == DiskLayout::Raid1 && system_disks.len() == 1 {
+    if storage.layout.mirrored && system_disks.len() == 1 {
         preview.warnings.push(
             "the mirror's second disk is not attached, so the reset cannot wipe that disk: it keeps the machine's keys and data"
                 .to_owned(),
@@ -252,7 +252,7 @@ fn find_system_disks(storage: &StorageInventory) -> Vec<&Disk> {
     else {
         return Vec::new();
     };
-    match MirrorId::from_disk(first).filter(|_| storage.layout == DiskLayout::Raid1) {
+    match MirrorId::from_disk(first).filter(|_| storage.layout.mirrored) {
         Some(mirror) => disks.filter(|disk| mirror.owns(disk)).collect(),
         None => vec![first],
     }

@@ -380,6 +380,22 @@ pub struct StatusResponse {
     /// The cluster's unfinished rollout, without its list of machines. Control planes only.
     #[prost(message, optional, tag = "16")]
     pub rollout: ::core::option::Option<Rollout>,
+    /// The machine's encrypted volumes. Empty if the machine does not encrypt its disks.
+    #[prost(message, repeated, tag = "17")]
+    pub encrypted_volumes: ::prost::alloc::vec::Vec<EncryptedVolume>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EncryptedVolume {
+    /// "state", "etcd", or "etcd-volume" for a separate disk at /var/lib/etcd.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// How the volume was unlocked in this boot: "tpm" or "recovery-key". More values may be added.
+    #[prost(string, tag = "2")]
+    pub unlocked_by: ::prost::alloc::string::String,
+    /// The ID of the config's recovery key, once the machine has checked that this key, and no earlier recovery key, unlocks the
+    /// volume. Empty until then.
+    #[prost(string, tag = "3")]
+    pub recovery_key_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Order {

@@ -1,7 +1,9 @@
-//! The install disk and data volumes.
+//! The install disk, disk encryption and data volumes.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
+
+use crate::types::DiskUnlockMethod;
 
 /// The system disks, which hold the OS, etcd's data and the machine's state.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -51,4 +53,15 @@ pub(crate) struct DataVolumeSection {
     /// Whether to erase a disk that holds other data. Requires `serial` or `wwn` in `disk`.
     #[serde(default)]
     pub(crate) erase: bool,
+}
+
+/// Encrypts the machine's state, its etcd data and a volume at `/var/lib/etcd` with LUKS2. Must be set in the machine's first config, and
+/// cannot be removed without a reset. The machine needs a TPM 2.0, and its `ClusterSecrets` need `diskRecoveryKey`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[schemars(rename = "Encryption")]
+pub(crate) struct EncryptionSection {
+    /// How the machine unlocks its disks at boot.
+    #[serde(default)]
+    pub(crate) unlock: DiskUnlockMethod,
 }

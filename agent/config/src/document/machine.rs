@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::hardware::{IscsiSection, SwapSection, WatchdogSection};
-use super::install::{DataVolumeSection, InstallSection};
+use super::install::{DataVolumeSection, EncryptionSection, InstallSection};
 use super::network::NetworkSection;
 use super::syslog::SyslogSection;
 use crate::types::{Role, TaintEffect};
@@ -23,6 +23,8 @@ pub(crate) struct MachineSection {
     /// The disk on which the OS is installed, and an optional second disk that mirrors it.
     #[serde(default)]
     pub(crate) install: InstallSection,
+    /// Turns on disk encryption. Off by default.
+    pub(crate) encryption: Option<EncryptionSection>,
     /// Data disks and their mount points.
     #[serde(default)]
     pub(crate) volumes: Vec<DataVolumeSection>,

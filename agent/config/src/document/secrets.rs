@@ -64,6 +64,13 @@ pub(crate) struct SecretsDocument {
     /// The key that `encryptionKey` replaced, for Secrets that have not been rewritten since.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) previous_encryption_key: Option<Secret>,
+    /// The secret from which each machine's `diskRecoveryKey` is derived: 32 bytes in base64. It belongs in the cluster's secrets file, and
+    /// `machinectl` sends it to no machine. If it is missing, it is derived from the key of `machineCA`. Only `machinectl rotate
+    /// recovery-key` changes it.
+    #[schemars(with = "Option<String>", extend("writeOnly" = true))]
+    pub(crate) disk_recovery_secret: Option<Secret>,
+    /// The key that unlocks this machine's disks if its TPM cannot. Required with `machine.encryption`.
+    pub(crate) disk_recovery_key: Option<RecoveryKeySection>,
     /// Registry credentials, by host (`registry.example:5000`). Pods with `imagePullSecrets` use their own credentials.
     #[serde(default)]
     pub(crate) registries: BTreeMap<String, RegistryClientSection>,
@@ -71,6 +78,18 @@ pub(crate) struct SecretsDocument {
     pub(crate) proxy: Option<UserSection>,
     /// Credentials for the bucket in `cluster.etcd.backup.s3`. Only for machines that run etcd.
     pub(crate) backup_store: Option<StoreClientSection>,
+}
+
+/// One machine's disk recovery key, as `machinectl recovery-key HOSTNAME --yaml` prints it.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[schemars(rename = "DiskRecoveryKey")]
+pub(crate) struct RecoveryKeySection {
+    /// The machine for which the key was derived. Must equal `machine.hostname`.
+    pub(crate) hostname: String,
+    /// The key: six groups of six letters.
+    #[schemars(with = "String", extend("writeOnly" = true))]
+    pub(crate) key: Secret,
 }
 
 /// Credentials for S3 storage.

@@ -12,6 +12,10 @@ pub(super) fn render_machine_config_yaml(
     out.write_section_key(0, "machine");
     out.write_string_field(2, "role", node.role.as_str());
     out.write_string_field(2, "hostname", &node.hostname);
+    if cluster.encrypt_disks {
+        out.write_section_key(2, "encryption");
+        out.write_string_field(4, "unlock", "tpm");
+    }
     if !cluster.node_subnets.is_empty() {
         out.write_section_key(2, "nodeAddress");
         out.write_string_list(4, "subnets", &cluster.node_subnets);

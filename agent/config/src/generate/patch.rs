@@ -30,7 +30,7 @@ impl ConfigPatch {
 
 /// The `machine` fields that are inherited from the base config, because they are usually the same
 /// on all machines.
-const INHERITED_MACHINE_FIELDS: [&str; 3] = ["nodeAddress", "certSANs", "containerd"];
+const INHERITED_MACHINE_FIELDS: [&str; 4] = ["encryption", "nodeAddress", "certSANs", "containerd"];
 
 /// Returns the config's text after merging in the base config and the machine's patches.
 pub(super) fn apply_patches(

@@ -10,11 +10,14 @@ use machine_pki::{
     TlsUsage, random_bootstrap_token, random_encryption_key,
 };
 
-use super::{GenerateError, encryption};
+use super::{GenerateError, encryption, recovery};
+use crate::machine::MachineConfig;
 use crate::secrets::{
-    CaCertAndOptionalKey, ClusterSecrets, EncryptionKeys, ExternalEtcdCredentials,
-    MACHINE_CERT_ORGANIZATION, ServiceAccountKeyPair, WorkerCertAndKey,
+    CaCertAndOptionalKey, ClusterSecrets, DiskRecoverySecrets, EncryptionKeys,
+    ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION, MachineRecoveryKey, ServiceAccountKeyPair,
+    WorkerCertAndKey,
 };
+use crate::types::Role;
 use crate::write::YamlWriter;
 
 /// Generates the secrets of a new cluster, as the text of a `ClusterSecrets` document.
@@ -61,6 +64,10 @@ pub fn generate_secrets_with_external_etcd(
             key: Some(random_encryption_key()?),
             ..EncryptionKeys::default()
         },
+        disk_recovery: DiskRecoverySecrets {
+            cluster_secret: Some(random_encryption_key()?),
+            machine_key: None,
+        },
         registries: BTreeMap::new(),
         proxy: None,
         backup_store: None,
@@ -101,8 +108,40 @@ fn first_missing_key(secrets: &ClusterSecrets) -> Option<&'static str> {
     }
 }
 
+/// Returns the subset of the cluster's secrets that the machine with this config needs.
+pub(super) fn secrets_for_machine(
+    config: &MachineConfig,
+    secrets: &ClusterSecrets,
+    machine_ca: &CertificateAuthority,
+    now: SystemTime,
+) -> Result<ClusterSecrets, GenerateError> {
+    let hostname = config.hostname().as_str();
+    let mut subset = match config.role() {
+        Role::ControlPlane => {
+            control_plane_secrets(secrets, config.external_etcd_endpoints().is_some())?
+        }
+        Role::Etcd => etcd_machine_secrets(secrets)?,
+        Role::Worker => {
+            let sans = config.machine_api_cert_sans().iter();
+            let sans: Vec<_> = sans.map(ToString::to_string).collect();
+            ClusterSecrets {
+                machine_identity: Some(issue_worker_identity(machine_ca, hostname, &sans, now)?),
+                ..worker_secrets(secrets)
+            }
+        }
+    };
+    let cluster_secret = secrets.effective_disk_recovery_secret();
+    subset.disk_recovery = DiskRecoverySecrets {
+        cluster_secret: None,
+        machine_key: cluster_secret
+            .filter(|_| config.encrypts_disks())
+            .map(|secret| MachineRecoveryKey::derive(&secret, hostname)),
+    };
+    Ok(subset)
+}
+
 /// Issues a worker's initial certificate, which is valid for one year and only for that worker.
-pub(super) fn issue_worker_identity(
+fn issue_worker_identity(
     ca: &CertificateAuthority,
     hostname: &str,
     sans: &[String],
@@ -117,7 +156,6 @@ pub(super) fn issue_worker_identity(
         lifetime: CertificateLifetime::LEAF,
     };
     for san in sans {
-        // An invalid DNS name is rejected later, when the config is validated, with its position.
         match san.parse() {
             Ok(ip) => drop(request.ips.insert(ip)),
             Err(_) => drop(request.dns.insert(san.clone())),
@@ -132,7 +170,7 @@ pub(super) fn issue_worker_identity(
 
 /// Returns the secrets for a control plane: everything, with either the etcd CA or the external
 /// etcd credentials.
-pub(super) fn control_plane_secrets(
+fn control_plane_secrets(
     secrets: &ClusterSecrets,
     external_etcd: bool,
 ) -> Result<ClusterSecrets, GenerateError> {
@@ -152,9 +190,7 @@ pub(super) fn control_plane_secrets(
 
 /// Returns the secrets for a dedicated etcd machine: the etcd CA, the machine CA and the backup
 /// credentials.
-pub(super) fn etcd_machine_secrets(
-    secrets: &ClusterSecrets,
-) -> Result<ClusterSecrets, GenerateError> {
+fn etcd_machine_secrets(secrets: &ClusterSecrets) -> Result<ClusterSecrets, GenerateError> {
     let Some(etcd_ca) = secrets.etcd_ca.clone() else {
         return Err(GenerateError::IncompleteSecrets { missing: "etcdCA" });
     };
@@ -168,6 +204,7 @@ pub(super) fn etcd_machine_secrets(
         machine_identity: None,
         bootstrap_token: None,
         encryption: EncryptionKeys::default(),
+        disk_recovery: DiskRecoverySecrets::default(),
         registries: BTreeMap::new(),
         proxy: None,
         backup_store: secrets.backup_store.clone(),
@@ -176,7 +213,7 @@ pub(super) fn etcd_machine_secrets(
 
 /// Returns the secrets that all workers share: two CA certificates without keys, the bootstrap
 /// token, and the registry and proxy credentials.
-pub(super) fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
+fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
     let public = |ca: &CaCertAndOptionalKey| CaCertAndOptionalKey {
         certificate: ca.certificate.clone(),
         key: None,
@@ -191,6 +228,7 @@ pub(super) fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
         machine_identity: None,
         bootstrap_token: secrets.bootstrap_token.clone(),
         encryption: EncryptionKeys::default(),
+        disk_recovery: DiskRecoverySecrets::default(),
         registries: secrets.registries.clone(),
         proxy: secrets.proxy.clone(),
         backup_store: None,
@@ -239,6 +277,7 @@ pub fn render_secrets_yaml(secrets: &ClusterSecrets) -> Secret {
     for (name, key) in encryption::keys_with_field_names(&secrets.encryption) {
         out.write_string_field(0, name, key.expose());
     }
+    recovery::write_fields(&mut out, &secrets.disk_recovery);
     if !secrets.registries.is_empty() {
         out.write_section_key(0, "registries");
     }

@@ -218,6 +218,7 @@ pub(crate) fn validate_machine_config(
         hostname: hostname?,
         install_disk,
         install_mirror,
+        disk_unlock: machine.encryption.map(|section| section.unlock),
         volumes,
         network,
         node_ip_subnets,

@@ -4,6 +4,7 @@
 //! Messages in this module never include a secret value or a parser's error about one.
 
 mod clients;
+mod disk_recovery;
 mod encryption;
 mod etcd;
 mod identity;
@@ -35,6 +36,8 @@ pub(crate) struct SecretsValidationContext {
     pub(crate) hostname: Option<String>,
     /// Whether the machine's cluster uses an external etcd.
     pub(crate) external_etcd: Option<bool>,
+    /// Whether the config has `machine.encryption`.
+    pub(crate) encrypts_disks: bool,
     /// Whether the machine uploads etcd backups to S3.
     pub(crate) uploads_backups: bool,
 }
@@ -129,6 +132,12 @@ pub(crate) fn validate(
     let backup_store =
         clients::validate_backup_s3_credentials(document.backup_store, recipient, report);
     Some(ClusterSecrets {
+        disk_recovery: disk_recovery::validate(
+            document.disk_recovery_secret,
+            document.disk_recovery_key,
+            recipient,
+            report,
+        ),
         registries,
         proxy,
         backup_store,

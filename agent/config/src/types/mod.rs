@@ -4,6 +4,7 @@ mod backup;
 mod component;
 mod component_kind;
 mod disk;
+mod encryption;
 mod endpoint;
 mod etcd;
 mod firewall;
@@ -27,6 +28,7 @@ pub use component::{
 };
 pub use component_kind::ComponentKind;
 pub use disk::{DataVolume, DiskSelector, DiskSizeRange, is_system_partition};
+pub use encryption::DiskUnlockMethod;
 pub use endpoint::Endpoint;
 pub use etcd::EtcdRunAs;
 pub use firewall::{FirewallSettings, IngressRule, Transport};

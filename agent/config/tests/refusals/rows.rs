@@ -407,4 +407,21 @@ pub const ROWS: &[Row] = &[
         when_removed: "not possible: the setting cannot be changed",
         tests: &[CRASH_LOOP],
     },
+    Row {
+        settings: &["machine.encryption"],
+        component: "the TPM and cryptsetup",
+        immediately: "without a working TPM, the config is refused before anything is written",
+        after_boot: "if the TPM has stopped working, the console asks for the recovery key",
+        when_removed: "the config is refused until the machine has been reset",
+        tests: &[
+            (
+                "agent/node/src/storage/encryption/tests.rs",
+                "machine_without_a_tpm_is_refused_and_a_late_tpm_needs_no_key",
+            ),
+            (
+                "agent/plan/src/encryption.rs",
+                "encryption_is_neither_added_to_nor_removed_from_a_machine_in_service",
+            ),
+        ],
+    },
 ];

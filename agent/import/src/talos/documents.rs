@@ -10,7 +10,7 @@ use super::kubernetes::{CONTROL_PLANE_KEY, EXCLUDE_FROM_LB_LABEL};
 use super::links::InterfaceDrafts;
 use super::patches::UnmatchedDeletion;
 use super::unsupported::skip_unsupported_document;
-use super::{cluster, components, environment, install, kubelet, kubernetes, machine};
+use super::{cluster, components, encryption, environment, install, kubelet, kubernetes, machine};
 use super::{network_documents, registries, rules, storage, system};
 
 /// Settings that are collected from several documents and imported together at the end.
@@ -38,7 +38,7 @@ const EARLY_IMPORTERS: [(&str, DocumentImporter); 2] = [
 ];
 
 /// The importer for each remaining document kind that has an equivalent in a `MachineConfig`.
-const IMPORTERS: [(&str, DocumentImporter); 43] = [
+const IMPORTERS: [(&str, DocumentImporter); 44] = [
     (
         "HostnameConfig",
         network_documents::import_hostname_document,
@@ -91,6 +91,7 @@ const IMPORTERS: [(&str, DocumentImporter); 43] = [
     ("UnattendedInstallConfig", |section, _, account| {
         install::import_unattended_install(section, account);
     }),
+    ("VolumeConfig", encryption::import_volume_document),
     ("SwapVolumeConfig", storage::import_swap),
     ("UserVolumeConfig", storage::import_user_volume),
     ("KubeNodeConfig", kubernetes::import_node_document),

@@ -9,7 +9,7 @@ use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue, ValueOrigin};
 use super::super::state::ImportState;
 use super::links::InterfaceDrafts;
-use super::{environment, features, install, kubelet, network, registries};
+use super::{encryption, environment, features, install, kubelet, network, registries};
 
 /// Name prefixes of kernel modules that come from Talos system extensions and are not in the OS
 /// image.
@@ -55,6 +55,7 @@ pub(super) fn import_machine_section(
             section.take("certSANs"),
             &field_path(&["machine", "certSANs"]),
         );
+        encryption::import_system_disk_encryption(section.take("systemDiskEncryption"), state);
         let own = section.take("kubelet");
         state.import_section_with(own, |state, section| {
             kubelet::import_kubelet(section, state)
@@ -140,11 +141,6 @@ fn skip_unsupported_fields(section: &mut InputSection, state: &mut ImportState) 
             "sysfs",
             "sysfs values cannot be set in a machine config",
             "set sysfs values from a privileged pod, or with machine.udevRules for a device",
-        ),
-        (
-            "systemDiskEncryption",
-            "disk encryption is not supported",
-            "remove this setting",
         ),
     ] {
         state.skip_unless_default(section.take(name), &[], why, instead);

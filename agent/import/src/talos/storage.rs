@@ -8,7 +8,8 @@ use super::super::state::ImportState;
 use super::documents::{CrossDocumentSettings, take_document_name};
 use super::install;
 
-const NO_ENCRYPTION_MESSAGE: &str = "disk encryption is not supported";
+const NO_ENCRYPTION_MESSAGE: &str =
+    "data volumes are not encrypted: machine.encryption covers only the state and etcd's data";
 
 /// The directory under which Talos mounts user volumes.
 const USER_VOLUME_DIR: &str = "/var/mnt";
@@ -40,12 +41,12 @@ pub(super) fn import_swap(
             "no action is needed",
         );
     });
-    let why = "swap is not encrypted, so swapped pod memory is stored in plain text";
+    let why = "swap has no encryption of its own: it is a file on the state volume";
     state.skip_unless_default(
         section.take("encryption"),
         &[],
         why,
-        "remove machine.swap if unencrypted swap is not acceptable",
+        "set machine.encryption, which encrypts the state volume",
     );
 }
 

@@ -10,7 +10,7 @@ const CREATE_FROM_POD_HINT: &str = "create the virtual network interface from a 
 const KUBELET_SETTING_MESSAGE: &str = "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
 
 /// The unsupported documents, as (kinds, reason, alternative).
-const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
+const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 34] = [
     (
         &["BGPInstanceConfig"],
         "machines do not support BGP",
@@ -51,11 +51,6 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 35] = [
         &["DiscoveryServiceConfig", "DiscoveryStaticEndpointsConfig"],
         "there is no discovery service: machines find each other through the control plane endpoint",
         "list known control plane addresses in cluster.controlPlanes",
-    ),
-    (
-        &["VolumeConfig"],
-        "the system partitions are fixed by the OS image and are not encrypted",
-        "use machine.volumes for additional disks",
     ),
     (
         &["RawVolumeConfig"],

@@ -27,6 +27,8 @@ const EXAMPLES: &[CommandExamples] = &[
     ("import talos", &["machinectl import talos controlplane.yaml --hostname cp1"]),
     ("rotate", &["machinectl rotate encryption-key demo"]),
     ("rotate encryption-key", &["machinectl rotate encryption-key demo", "machinectl rotate encryption-key demo --rewritten"]),
+    ("rotate recovery-key", &["machinectl rotate recovery-key demo"]),
+    ("recovery-key", &["machinectl recovery-key cp1 --secrets demo/secrets.yaml"]),
     ("validate", &["machinectl validate cp1.yaml", "machinectl validate demo/cp1.yaml demo/w1.yaml -o json"]),
     ("render", &["machinectl render cp1.yaml", "machinectl render cp1.yaml --secrets secrets.yaml -o rendered"]),
     ("images", &["machinectl images demo/cp1.yaml demo/w1.yaml"]),

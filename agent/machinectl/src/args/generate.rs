@@ -166,6 +166,9 @@ pub struct GenConfigArgs {
     /// Allow workloads on the control planes.
     #[arg(long)]
     pub allow_scheduling_on_control_planes: bool,
+    /// Encrypt the machines' state and etcd data on disk. Each machine needs a TPM 2.0.
+    #[arg(long)]
+    pub encrypt: bool,
     /// Comma-separated https://HOST:PORT endpoints of an external etcd cluster. The secrets must include an etcd client certificate; see
     /// `gen secrets`.
     #[arg(long, value_name = "URLS", value_delimiter = ',', requires = "secrets")]

@@ -1,4 +1,4 @@
-//! Command-line arguments of `machinectl rotate`.
+//! Command-line arguments of `machinectl rotate` and `machinectl recovery-key`.
 
 use std::path::PathBuf;
 
@@ -12,6 +12,29 @@ pub enum RotateCommand {
     /// The rotation has three steps. Each run makes the next step in the directory's secrets and configs, and prints what to do before the
     /// following run.
     EncryptionKey(RotateEncryptionKeyArgs),
+    /// Replace the recovery keys of all machines with encrypted disks.
+    ///
+    /// The command changes the directory's secrets and configs, and keeps the previous secrets as secrets.yaml.oldN. Each machine replaces
+    /// its key when you apply its config.
+    RecoveryKey {
+        /// Directory with the cluster's secrets.yaml and machine configs.
+        #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
+        folder: PathBuf,
+    },
+}
+
+/// Arguments of `machinectl recovery-key`.
+#[derive(Debug, Args)]
+pub struct RecoveryKeyArgs {
+    /// The machine's hostname, as its console shows it.
+    #[arg(value_name = "HOSTNAME")]
+    pub hostname: String,
+    /// Cluster secrets file. Use `-` for stdin.
+    #[arg(long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
+    pub secrets: PathBuf,
+    /// Print the key as the diskRecoveryKey field of the machine's ClusterSecrets.
+    #[arg(long)]
+    pub yaml: bool,
 }
 
 /// Arguments of `machinectl rotate encryption-key`.

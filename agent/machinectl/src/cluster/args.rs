@@ -59,6 +59,9 @@ pub struct CreateClusterArgs {
     /// Kubernetes version, such as v1.36, if the image has several. Defaults to the newest. A rollout can upgrade it later.
     #[arg(long, value_name = "VERSION")]
     pub kubernetes_version: Option<String>,
+    /// Encrypt the machines' disks, with a software TPM each. Needs --firmware and swtpm.
+    #[arg(long, requires = "firmware")]
+    pub encrypt: bool,
     /// The virtual hardware of each machine.
     #[command(flatten)]
     pub size: VmHardware,

@@ -32,8 +32,8 @@ pub(super) const ENROLMENT_BUNDLE_LIFETIME: Duration = Duration::from_secs(7 * 2
 /// How long a machine may take from power-on until its API responds, on typical hardware.
 const ENROL_TIMEOUT_SECONDS: u64 = 60;
 /// How long a machine may take from accepting its config until it serves the machine API with its
-/// own certificate.
-const API_READY_TIMEOUT_SECONDS: u64 = 60;
+/// own certificate. A machine that encrypts its disks reboots in between.
+const API_READY_TIMEOUT_SECONDS: u64 = 120;
 /// How long each machine may take from the bootstrap request until its node is Ready.
 const NODE_READY_TIMEOUT_SECONDS: u64 = 300;
 
@@ -140,6 +140,9 @@ async fn prepare_cluster(
     args: &CreateClusterArgs,
     progress: &mut ProgressPrinter,
 ) -> Result<LocalClusterStateAndConfigs, Failure> {
+    if args.encrypt {
+        super::tpm::require_swtpm().await?;
+    }
     let image = image::fetch_and_unpack_if_needed(&args.image, args.image_digest.as_deref())?;
     let image = NodeImageDirectory::open(&image)?;
     let version = image.select_kubernetes_version(args.kubernetes_version.as_deref())?;

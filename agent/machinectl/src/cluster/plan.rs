@@ -162,6 +162,7 @@ pub(super) fn generate_configs(
             .iter()
             .map(|_| format!("{SHARED_NETWORK_PREFIX}.0/24"))
             .collect(),
+        encrypt_disks: args.encrypt,
         // Otherwise a cluster without workers could not run any workload.
         allow_scheduling_on_control_planes: args.workers == 0,
         ..ClusterGenerationInput::default()
@@ -286,6 +287,7 @@ mod tests {
             image_digest: None,
             workers,
             kubernetes_version: None,
+            encrypt: false,
             size: VmHardware {
                 memory: 4096,
                 cpus: None,

@@ -142,6 +142,17 @@ impl<'a> EmulatedTpm<'a> {
     }
 }
 
+/// Fails unless swtpm can be run. A machine with encrypted disks cannot do without it.
+pub(super) async fn require_swtpm() -> Result<(), Failure> {
+    let found = Command::new("swtpm").arg("--version").output().await;
+    found.map(drop).map_err(|_| {
+        Failure::failed(format!(
+            "cannot create machines with encrypted disks: {}",
+            SwtpmError::NotInstalled
+        ))
+    })
+}
+
 /// The TPM emulator did not start.
 #[derive(Debug, thiserror::Error)]
 enum SwtpmError {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use machine_config::generate::{
     KeyRotationStep, cluster_id_from_machine_ca, replace_encryption_keys_in_yaml,
 };
-use machine_config::{ClusterSecrets, ConfigBundle, EncryptionKeys};
+use machine_config::{ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
 
 use super::generate::checks;
 use crate::args::{RotateCommand, RotateEncryptionKeyArgs};
 use crate::command;
-use crate::documents;
+use crate::documents::{self, is_only_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 
@@ -24,6 +24,7 @@ const REWRITE_SECRETS_COMMAND: &str = "kubectl get secrets -A -o json | kubectl 
 pub(super) fn run(command: &RotateCommand) -> Result<(), Failure> {
     match command {
         RotateCommand::EncryptionKey(args) => rotate_encryption_key(args),
+        RotateCommand::RecoveryKey { folder } => super::recovery_key::rotate_recovery_keys(folder),
     }
 }
 
@@ -237,24 +238,7 @@ fn write_keys<'a>(
 fn text_with_keys(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     let text = Secret::new(files::read_text(path)?);
     let new = replace_encryption_keys_in_yaml(&text, keys);
-    let expected = |old: Option<ClusterSecrets>| {
-        old.map(|old| ClusterSecrets {
-            encryption: keys.clone(),
-            ..old
-        })
-    };
-    let read = |text: &Secret| {
-        let bytes = text.expose().as_bytes();
-        if machine_config::has_only_secrets(bytes) {
-            return machine_config::parse_secrets_file(bytes)
-                .ok()
-                .map(|secrets| (None, Some(secrets)));
-        }
-        let bundle = machine_config::parse_and_validate(bytes).ok()?;
-        Some((Some(bundle.config), bundle.secrets))
-    };
-    let wanted = read(&text).map(|(config, secrets)| (config, expected(secrets)));
-    if wanted.is_none() || read(&new) != wanted {
+    if !is_only_change(&text, &new, |secrets| secrets.encryption = keys.clone()) {
         return Err(Failure::refused(format!(
             "cannot edit {}: its encryption keys are not on separate lines",
             path.display()

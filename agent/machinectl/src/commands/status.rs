@@ -2,6 +2,7 @@
 //! problems.
 
 use machine_plan::api_states::{OsUpgradeState, StageVerdict};
+use machine_plan::encryption::UnlockedBy;
 use machined_proto::v1::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 
@@ -40,7 +41,15 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
     if fleet::successes(outcomes).next().is_none() {
         return String::new();
     }
-    let header = ["NODE", "ROLE", "GENERATION", "APPLIED", "READY", "NOTE"];
+    let header = [
+        "NODE",
+        "ROLE",
+        "GENERATION",
+        "APPLIED",
+        "READY",
+        "ENCRYPTION",
+        "NOTE",
+    ];
     let rows = fleet::successes(outcomes).map(|(node, status)| {
         let trial = status
             .system
@@ -77,6 +86,7 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
             } else {
                 "-".to_owned()
             },
+            encryption_summary(status).to_owned(),
             note,
         ]
     });
@@ -127,6 +137,17 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
     name::insert_program_name_and_context(text)
 }
 
+/// Returns `off`, or how the machine's volumes were unlocked. A key other than the TPM's is shown if
+/// any volume needed it.
+fn encryption_summary(status: &StatusResponse) -> &str {
+    let methods = status
+        .encrypted_volumes
+        .iter()
+        .map(|volume| volume.unlocked_by.as_str());
+    let unusual = methods.max_by_key(|method| *method != UnlockedBy::Tpm.as_str());
+    unusual.unwrap_or("off")
+}
+
 /// Formats a suggested next step as an indented line, or returns an empty string if there is none.
 fn next_step_line(next: &str) -> String {
     match next {
@@ -153,6 +174,9 @@ pub(super) fn status_to_json(status: &StatusResponse) -> Value {
             "log": condition.log,
         })
     });
+    let encrypted_volumes = status.encrypted_volumes.iter().map(|volume| {
+        json!({ "name": volume.name, "unlockedBy": volume.unlocked_by, "recoveryKeyId": volume.recovery_key_id })
+    });
     json!({
         "hostname": status.hostname,
         "role": status.role,
@@ -166,6 +190,7 @@ pub(super) fn status_to_json(status: &StatusResponse) -> Value {
             "message": system.message,
             "since": time::format_timestamp(system.since_ms),
         })),
+        "encryptedVolumes": encrypted_volumes.collect::<Vec<_>>(),
         "settled": status.settled,
         "nodeReady": status.node_ready,
         "stages": stages.collect::<Vec<_>>(),

@@ -5,7 +5,8 @@ mod key_removal;
 
 use machine_plan::config_change::{
     check_disk_layout, check_encryption_and_signing_keys, check_kubernetes_version,
-    check_no_etcd_downgrade, check_same_cas, check_same_role_and_cluster,
+    check_no_etcd_downgrade, check_recovery_key_change, check_same_cas, check_same_recovery_key,
+    check_same_role_and_cluster,
 };
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -48,6 +49,12 @@ pub(super) async fn validate_and_store_config(
     let current = ledger.active_config();
     let old = current.as_ref().map(|current| &current.bundle);
     check_disk_layout(current_layout(), &bundle.config).map_err(convert::config_conflict_status)?;
+    if let Some(old) = old {
+        let previous = ledger.previous_generations();
+        let earlier = previous.iter().map(|previous| &previous.entry.bundle);
+        check_recovery_key_change(old, &bundle, earlier, control.disk_key_failure().as_deref())
+            .map_err(convert::config_conflict_status)?;
+    }
     check_encryption_key_removal(old, &bundle, control).await?;
     let reachable_peers = match mode {
         ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {
@@ -118,6 +125,10 @@ fn check_and_store(
         let is_try = matches!(new.mode, ActivationMode::Try { .. });
         check_encryption_and_signing_keys(&current.bundle, &new.bundle, is_try)
             .map_err(convert::config_conflict_status)?;
+        if is_try {
+            check_same_recovery_key(&current.bundle, &new.bundle)
+                .map_err(convert::config_conflict_status)?;
+        }
         let mut effective = new.bundle.clone();
         effective.config = ledger.resolve_config_versions(effective.config);
         check_no_etcd_downgrade(&current.bundle, &effective, is_try)
@@ -264,7 +275,13 @@ fn diff(current: Option<&ConfigEntry>, new: &ConfigSubmission) -> String {
         .header(&name, "new")
         .to_string();
     let differs = current.is_none_or(|c| c.text.expose() != new.text);
-    if text.is_empty() && differs {
+    let key_id = |bundle: &ConfigBundle| Some(bundle.disk_recovery_key()?.key.id());
+    let key_ids = current
+        .and_then(|entry| key_id(&entry.bundle))
+        .zip(key_id(&new.bundle));
+    if let Some((old, new)) = key_ids.filter(|(old, new)| old != new) {
+        format!("{text}# the disk recovery key changes from ID {old} to ID {new}\n")
+    } else if text.is_empty() && differs {
         "# the configs differ only in comments, formatting or secret values\n".to_owned()
     } else {
         text
@@ -325,6 +342,8 @@ pub(super) fn rollback_config(
             .map_err(convert::config_conflict_status)?;
         check_same_cas(&current.bundle, &old.bundle).map_err(convert::config_conflict_status)?;
         check_encryption_and_signing_keys(&current.bundle, &old.bundle, false)
+            .map_err(convert::config_conflict_status)?;
+        check_same_recovery_key(&current.bundle, &old.bundle)
             .map_err(convert::config_conflict_status)?;
         check_no_etcd_downgrade(&current.bundle, &old.bundle, false)
             .map_err(convert::config_conflict_status)?;

@@ -158,8 +158,10 @@ pub trait ResetControl: Send + Sync {
     fn delete_node(&self, name: String, operation_id: String) -> BoxFuture<'_, anyhow::Result<()>>;
 }
 
-/// Reports and repairs the mirror of the system disk.
-pub trait DiskMirrorControl: Send + Sync {
+/// Reports the state of the system disks, and repairs their mirror.
+pub trait SystemDiskControl: Send + Sync {
+    /// Describes a key of an encrypted volume that failed its last test.
+    fn disk_key_failure(&self) -> Option<String>;
     /// Returns the mirror's state, or `None` if the machine has a single system disk.
     fn mirror_status(&self) -> Option<MirrorStatus>;
     /// Requests a rebuild onto the disk with this serial number or WWN, without waiting for it.
@@ -176,7 +178,7 @@ pub trait NodeControl:
     + OsUpgradeControl
     + MinorUpgradePreflight
     + ResetControl
-    + DiskMirrorControl
+    + SystemDiskControl
 {
 }
 
@@ -189,7 +191,7 @@ impl<
         + OsUpgradeControl
         + MinorUpgradePreflight
         + ResetControl
-        + DiskMirrorControl,
+        + SystemDiskControl,
 > NodeControl for T
 {
 }

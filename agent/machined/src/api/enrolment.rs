@@ -8,8 +8,8 @@
 
 mod anchor;
 mod attempts;
+mod conversion;
 mod install;
-mod mirror;
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -17,7 +17,6 @@ use std::time::{Instant, SystemTime};
 use machine_config::ConfigBundle;
 use machine_node::ledger::{ConfigSubmission, Ledger};
 use machine_node::provision::install::Installer;
-use machine_node::provision::mirror_setup;
 use machine_node::provision::sources::DiscoveredConfig;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
@@ -36,7 +35,7 @@ use super::{ApiServeError, convert, document, peer_of, run_to_completion, server
 use crate::status::StatusBoard;
 pub use anchor::EnrolmentAuthMethod;
 use attempts::{EnrolmentCodeVerifier, EnrolmentProofError};
-pub use mirror::convert_to_mirror_and_reboot;
+pub use conversion::{convert_disks_and_reboot, needs_disk_conversion};
 
 const PROVE_METHOD: &str = "/machine.v1.EnrolmentService/Prove";
 const ENROL_METHOD: &str = "/machine.v1.EnrolmentService/Enrol";
@@ -108,7 +107,7 @@ pub async fn serve_enrolment(
     let accepted = *enrolled.lock().await;
     Ok(match accepted {
         Some(AcceptedConfig::Stored(generation)) => MaintenanceModeOutcome::Enrolled { generation },
-        Some(AcceptedConfig::AwaitingMirror) | None => MaintenanceModeOutcome::Stopped,
+        Some(AcceptedConfig::AwaitingConversion) | None => MaintenanceModeOutcome::Stopped,
     })
 }
 
@@ -117,15 +116,15 @@ pub async fn serve_enrolment(
 enum AcceptedConfig {
     /// The config is in the ledger, with this generation number.
     Stored(u64),
-    /// The machine is rebooting to create its mirror, and then stores the config as generation 1.
-    AwaitingMirror,
+    /// The machine is rebooting to convert its disks, and then stores the config as generation 1.
+    AwaitingConversion,
 }
 
 impl AcceptedConfig {
     const fn generation(self) -> u64 {
         match self {
             Self::Stored(generation) => generation,
-            Self::AwaitingMirror => 1,
+            Self::AwaitingConversion => 1,
         }
     }
 }
@@ -276,16 +275,16 @@ impl EnrolmentHandler {
     ) -> Result<v1::EnrolResponse, Status> {
         if request.dry_run {
             let (text, bundle) = parse_first_config(request.document).await?;
-            if self.installer.is_none() && mirror_setup::needs_conversion(&bundle.config) {
+            if self.installer.is_none() && needs_disk_conversion(&bundle.config)? {
                 let submission = ConfigSubmission::new(text, bundle, peer.audit_name());
-                mirror::check_disks_convertible_to_mirror(&self.ledger, &submission).await?;
+                conversion::check_disks_convertible(&self.ledger, &submission).await?;
             }
             return Ok(v1::EnrolResponse { generation: 0 });
         }
         let record = AuditRecord::new(peer, "Enrol");
         match self.accept(peer, request).await {
-            Ok(AcceptedConfig::AwaitingMirror) => Ok(v1::EnrolResponse {
-                generation: AcceptedConfig::AwaitingMirror.generation(),
+            Ok(AcceptedConfig::AwaitingConversion) => Ok(v1::EnrolResponse {
+                generation: AcceptedConfig::AwaitingConversion.generation(),
             }),
             Ok(AcceptedConfig::Stored(generation)) => {
                 // The config is already in the ledger, so a failure to log it does not fail the
@@ -325,13 +324,13 @@ impl EnrolmentHandler {
             sent_ms: convert::timestamp_if_positive(request.sent_ms),
             ..ConfigSubmission::new(text, bundle, peer.audit_name())
         };
-        let accepted = if mirror_setup::needs_conversion(&submission.bundle.config) {
+        let accepted = if needs_disk_conversion(&submission.bundle.config)? {
             // The conversion carries the audit log over, so the call is logged first.
             self.audit
                 .log_best_effort(AuditRecord::new(peer, "Enrol"))
                 .await;
-            convert_to_mirror_and_reboot(&self.ledger, &submission).await?;
-            AcceptedConfig::AwaitingMirror
+            convert_disks_and_reboot(&self.ledger, &submission).await?;
+            AcceptedConfig::AwaitingConversion
         } else {
             let ledger = Arc::clone(&self.ledger);
             let stored = document::run_blocking(move || ledger.store_config(submission)).await?;

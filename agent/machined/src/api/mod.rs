@@ -45,8 +45,8 @@ use crate::wake::WakeSignal;
 pub use audit::AuditLog;
 pub use control::NodeControl;
 pub use enrolment::{
-    EnrolmentAuthMethod, MaintenanceModeOutcome, convert_to_mirror_and_reboot, serve_enrolment,
-    validate_discovered_config,
+    EnrolmentAuthMethod, MaintenanceModeOutcome, convert_disks_and_reboot, needs_disk_conversion,
+    serve_enrolment, validate_discovered_config,
 };
 use peer::Peer;
 pub use server::listen_on_all_addresses;

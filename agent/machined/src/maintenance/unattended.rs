@@ -12,7 +12,8 @@ use machine_config::installer_data::InstallerData;
 use machine_node::boot;
 use machine_node::host::image;
 use machine_node::provision::install::{
-    ExistingInstallation, InstallProgress, Installer, installer_image, select_install_disks,
+    ExistingInstallation, InstallProgress, Installer, check_hardware_for_config, installer_image,
+    select_install_disks,
 };
 use machine_node::provision::sources;
 use machine_node::storage::disks;
@@ -118,6 +119,7 @@ async fn attempt(
     let config = &accepted.bundle.config;
     let targets = select_install_disks(&disks, config.install_disk_selector(), config)
         .map_err(|refusal| anyhow::anyhow!("{}\n{}", refusal.reason, refusal.hint))?;
+    check_hardware_for_config(config).await?;
     installer.start_install(targets, accepted);
     let result = progress
         .wait_for(|now| matches!(now, InstallProgress::Failed(_) | InstallProgress::Done(_)))

@@ -1,15 +1,16 @@
 //! Polls state for which there are no change notifications, and wakes the reconciler when it
-//! changes: free disk space, the mirror's disks, addresses, DNS servers, pod routes and etcd's health.
+//! changes: free disk space, the mirror's disks, disk keys, addresses, DNS servers, pod routes and etcd's health.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 
+use machine_node::conditions::Condition;
 use machine_node::etcd;
 use machine_node::network::interfaces;
 use machine_node::network::routes;
-use machine_node::storage::{disk_space, mirror};
+use machine_node::storage::{disk_space, encryption, mirror};
 use machine_plan::observed::{PodRoute, Probe};
 use machine_plan::render::ETCD_ENV_FILE;
 
@@ -26,8 +27,8 @@ const ETCD_START_FILES: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD
 #[derive(Default, PartialEq)]
 struct PolledState {
     full_file_systems: BTreeSet<String>,
-    /// The message of the `raid-degraded` condition, which changes once the failed disk is identified.
-    mirror_problem: Option<String>,
+    /// The conditions of the mirror and of encrypted volumes, which other units find.
+    disk_conditions: Vec<Condition>,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
     /// The routes to other nodes' pods. The kernel drops them when an interface loses its last
@@ -61,7 +62,8 @@ async fn read(before: &PolledState) -> PolledState {
             low_space.map(|_| mount_point)
         });
     let full = full.collect();
-    let mirror_problem = mirror::degraded_condition().map(|condition| condition.message);
+    let mut disk_conditions = encryption::encryption_conditions();
+    disk_conditions.extend(mirror::degraded_condition());
     let addresses = interfaces::host_addresses().into_iter().collect();
     let nameservers = interfaces::upstream_dns_servers();
     let routes = routes::observe_pod_routes()
@@ -73,7 +75,7 @@ async fn read(before: &PolledState) -> PolledState {
     if !ETCD_START_FILES.iter().any(|path| Path::new(path).exists()) {
         return PolledState {
             full_file_systems: full,
-            mirror_problem,
+            disk_conditions,
             addresses,
             nameservers,
             routes,
@@ -90,7 +92,7 @@ async fn read(before: &PolledState) -> PolledState {
     }
     PolledState {
         full_file_systems: full,
-        mirror_problem,
+        disk_conditions,
         addresses,
         nameservers,
         routes,

@@ -5,6 +5,8 @@ use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
 
 use rustix::fs::OFlags;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use zeroize::Zeroizing;
 
 /// The longest line that a terminal passes on, in bytes.
 const MAX_LINE_BYTES: usize = 4096;
@@ -25,11 +27,24 @@ impl ConsoleInput {
         Self(active.split_whitespace().filter_map(open).collect())
     }
 
+    /// Sets whether the consoles show what is typed.
+    pub fn set_echo(&self, is_on: bool) {
+        for console in &self.0 {
+            let changed = tcgetattr(console).and_then(|mut settings| {
+                settings.local_modes.set(LocalModes::ECHO, is_on);
+                tcsetattr(console, OptionalActions::Now, &settings)
+            });
+            if let Err(error) = changed {
+                tracing::warn!("cannot change whether a console shows typed text: {error}");
+            }
+        }
+    }
+
     /// Returns a line that was entered on any console, without surrounding whitespace.
     pub fn next_line(&mut self) -> Option<String> {
-        let mut line = [0; MAX_LINE_BYTES];
+        let mut line = Zeroizing::new([0; MAX_LINE_BYTES]);
         self.0.iter_mut().find_map(|console| {
-            let length = console.read(&mut line).ok().filter(|length| *length > 0)?;
+            let length = console.read(&mut *line).ok().filter(|length| *length > 0)?;
             Some(String::from_utf8_lossy(&line[..length]).trim().to_owned())
         })
     }

@@ -21,13 +21,17 @@ use tokio::sync::watch;
 
 use crate::EventSink;
 use crate::boot;
-use crate::host::boot_order;
 use crate::host::systemd::Systemd;
+use crate::host::{boot_order, tpm};
 use crate::ledger::ConfigSubmission;
+use crate::storage::disks;
 use crate::storage::disks::content::UNFINISHED_INSTALL_MARKER;
-use crate::storage::layout::{MirrorSpec, NewLayout, create_volumes, partition_second_disk};
+use crate::storage::encryption::seed;
+use crate::storage::layout::{
+    MirrorSpec, NewLayout, close_volumes, create_volumes, partition_second_disk,
+};
 use crate::storage::mirror::copy;
-use crate::storage::{disks, raid};
+use crate::storage::volumes::encrypted::{encrypted_etcd_volume, refuse_unencrypted_volume};
 use crate::upgrade::kernel_arguments;
 
 pub use reinstall::ExistingInstallation;
@@ -172,8 +176,12 @@ impl Installer {
             self.progress
                 .send_replace(running_progress(&device, step, percent));
         };
-        // An earlier attempt may have left its arrays running.
-        raid::stop_arrays().await?;
+        // An earlier attempt may have left its volumes open.
+        close_volumes().await?;
+        if accepted.bundle.config.encrypts_disks() {
+            let mut targets = [&disks.first].into_iter().chain(&disks.second);
+            targets.try_for_each(seed::erase_seeds_on)?;
+        }
         let layout = write::write_partition_table(&self.source, &disk).await?;
         let mirror = accepted.bundle.config.mirror_disk_selector();
         let mirror = mirror.map(|_| MirrorSpec::new(&disks.first, disks.second.as_ref()));
@@ -196,13 +204,12 @@ impl Installer {
             Some(spec) => NewLayout::Raid1 { spec, second },
             None => NewLayout::Single,
         };
-        let volumes = create_volumes(&disk, new_layout).await?;
+        let state = create_volumes(&disk, new_layout, accepted.bundle.disk_recovery_key()).await?;
         at("config", 95);
         let arguments = accepted.bundle.config.hardware().kernel_arguments.clone();
-        let store =
-            move || state::store_first_config(&volumes.state, accepted, &PreInstallFiles::read());
+        let store = move || state::store_first_config(&state, accepted, &PreInstallFiles::read());
         let speed = run_blocking(store).await?;
-        raid::stop_arrays().await?;
+        close_volumes().await?;
         let (source, target) = (self.source.clone(), disk.clone());
         run_blocking(move || write::write_boot_block(&source, &target, layout)).await?;
         at("boot entry", 99);
@@ -213,8 +220,7 @@ impl Installer {
     /// Writes the kernel arguments for the boot loader, copies the OS to a mirror's second disk, and
     /// puts the disks first in the firmware's boot order. The machine boots even if this fails.
     async fn configure_boot(&self, disk: &Path, second: Option<&Path>, arguments: &[String]) {
-        // These arguments need no trial boot. If writing them fails now, the agent writes them
-        // again after the first boot.
+        // If writing the arguments fails now, the agent writes them again after the first boot.
         let selected = async {
             let loader = disks::wait_for_partition(disk, "esp").await?;
             disks::drop_page_cache(&loader)?;
@@ -290,6 +296,17 @@ async fn restart(emit_event: &EventSink) {
         ));
         emit_event("restart", error.to_string());
     }
+}
+
+/// Checks, before anything is written, that the machine has the hardware that the config needs.
+pub async fn check_hardware_for_config(config: &MachineConfig) -> anyhow::Result<()> {
+    if config.encrypts_disks() {
+        tpm::require_for_encryption().await?;
+    }
+    if let Some(volume) = encrypted_etcd_volume(config) {
+        refuse_unencrypted_volume(volume).await?;
+    }
+    Ok(())
 }
 
 /// Returns the disks to install on. `selector` selects the first disk, and the config the second.

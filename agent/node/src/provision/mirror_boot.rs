@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use machine_plan::disks::Disk;
-use machine_plan::layout::{ESP_NAME, SystemVolume};
+use machine_plan::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume};
 use machine_plan::mirror::assembly::{
     MAX_REBOOTS_TO_UP_TO_DATE_DISK, RaidAssemblyPlan, plan_assembly, record_with_only_this_disk,
 };
@@ -16,7 +16,7 @@ use machine_plan::mirror::assembly::{
 use crate::boot;
 use crate::host::console::ConsoleInput;
 use crate::host::{boot_order, cmdline, firmware, programs};
-use crate::provision::mirror_setup;
+use crate::provision::conversion;
 use crate::provision::reset::wipe::{self, OutOfSyncMirrorDisks};
 use crate::storage::layout::SystemVolumes;
 use crate::storage::mirror::assembly::DiscoveredMirrorDisks;
@@ -36,10 +36,10 @@ const PROMPT_TIMEOUT: Duration = Duration::from_secs(600);
 const PROMPT_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const PROMPT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Starts the arrays from the current disks, and carries out a pending reset.
+/// Starts the arrays from the current disks, and carries out a pending reset or conversion.
 pub async fn assemble_mirror_at_boot() -> anyhow::Result<()> {
     let booted = system_disks::booted_disk()?;
-    mirror_setup::convert_if_requested(&booted).await?;
+    conversion::create_mirror_if_requested(&booted).await?;
     let (found, mut plan) = choose_disks(&booted).await?;
     let own = &found.disks[0].disk;
     if !plan.state.contains(own) {
@@ -53,6 +53,7 @@ pub async fn assemble_mirror_at_boot() -> anyhow::Result<()> {
     firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
     let disks = plan.state.iter().map(|disk| PathBuf::from(&disk.path));
     let volumes = SystemVolumes::on_mirror(disks.collect());
+    conversion::encrypt_if_requested(&volumes).await?;
     wipe::run_pending_wipe(&volumes, &outdated_disks(&found, &plan)).await
 }
 
@@ -175,7 +176,12 @@ async fn equalise_boot_partitions(disks: &[Disk]) -> Option<Disk> {
     };
     let mount_first = async {
         let esp = MountedEsp::mount(esp_device(&disks[0])?).await?;
-        mirror_setup::erase_request(esp.mount_point())?;
+        if !disks
+            .iter()
+            .any(|disk| disk.partition(PENDING_WIPE_NAME).is_some())
+        {
+            conversion::erase_request(esp.mount_point())?;
+        }
         mirror::next_boot_usr_verity_hash(esp.mount_point())?;
         anyhow::Ok(esp)
     };

@@ -19,15 +19,13 @@ use machine_plan::reset::{ExtraWipeTargets, StorageInventory};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::host::systemd::Systemd;
-use crate::provision::mirror_setup;
-use crate::storage::disks;
+use crate::provision::conversion;
+use crate::storage::disks::{self, SEED_DEVICE};
+use crate::storage::encryption::EncryptedVolume;
 use crate::storage::layout::{SystemVolumes, find_partition, rename_state_partition};
 use crate::storage::system_disks::{self, STATE_DEVICE, SystemDisk, SystemDisksLock};
 use crate::upgrade::boot_loader::esp::MountedEsp;
 use crate::{durable, files};
-
-/// udev's link to any device with the label of a NoCloud seed.
-const SEED_DEVICE: &str = "/dev/machined/seed";
 
 /// The file in which the agent passes the wipe request to [`run_reset_step`].
 const REQUEST_PATH: &str = "/run/machined/reset-order";
@@ -64,7 +62,10 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
         pod_volumes,
         has_seed: Path::new(SEED_DEVICE).exists(),
         state_partition: mirror_member.unwrap_or_else(|| {
-            let partition = std::fs::canonicalize(STATE_DEVICE).unwrap_or_default();
+            let partition = match EncryptedVolume::System(SystemVolume::State).unlock_record() {
+                Some(record) => record.device,
+                None => std::fs::canonicalize(STATE_DEVICE).unwrap_or_default(),
+            };
             partition.display().to_string()
         }),
         layout: system_disks::current_layout(),
@@ -110,8 +111,9 @@ pub async fn run_reset_step(step: ResetStep) -> anyhow::Result<()> {
         // A mirrored machine runs the wipe when it starts its arrays, instead of this step.
         ResetStep::Wipe => {
             let disk = system_disks::booted_disk()?;
-            mirror_setup::convert_if_requested(&disk).await?;
+            conversion::create_mirror_if_requested(&disk).await?;
             let volumes = SystemVolumes::on_single_disk(&disk).await?;
+            conversion::encrypt_if_requested(&volumes).await?;
             wipe::run_pending_wipe(&volumes, &wipe::OutOfSyncMirrorDisks::default()).await
         }
     }
@@ -129,8 +131,8 @@ async fn write_record(disk: &SystemDisk) -> anyhow::Result<()> {
     let request =
         std::fs::read(REQUEST_PATH).with_context(|| format!("cannot read {REQUEST_PATH}"))?;
     let esp = MountedEsp::mount(&disk.esp).await?;
-    // The request of an interrupted mirror setup would otherwise be carried out instead of the reset.
-    mirror_setup::erase_request(esp.mount_point())?;
+    // The request of an interrupted conversion would otherwise be carried out instead of the reset.
+    conversion::erase_request(esp.mount_point())?;
     durable::write_atomically(&esp.mount_point().join(RECORD_FILE), &request, 0o600)
         .context("cannot write the wipe request to the boot partition")
 }

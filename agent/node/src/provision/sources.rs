@@ -12,6 +12,7 @@ use machine_config::installer_data::InstallerData;
 use machine_pki::Secret;
 
 use crate::provision::install::installer_image;
+use crate::storage::disks::SEED_DEVICE;
 
 /// The delay before a failed config source is tried again.
 pub const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -43,7 +44,7 @@ pub async fn find_initial_config(
         let source = "credential";
         return Ok(Some(DiscoveredConfig { text, source }));
     }
-    let seed = seed::read_nocloud_seed(Path::new(seed::SEED_DEVICE)).await;
+    let seed = seed::read_nocloud_seed(Path::new(SEED_DEVICE)).await;
     let (user_data, network_config) = match seed {
         Ok(Some(seed)) => (Some(seed.user_data), seed.network_config),
         Ok(None) => (None, None),
@@ -62,7 +63,7 @@ pub async fn find_initial_config(
     let cmdline = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
     let Some(config_url) = fetch::parse_config_url(&cmdline)? else {
         anyhow::ensure!(
-            !has_enrolment || !Path::new(seed::SEED_DEVICE).exists(),
+            !has_enrolment || !Path::new(SEED_DEVICE).exists(),
             "the NoCloud seed's user-data is ignored, because this machine has an enrolment bundle: send the config with machinectl, or \
              remove the bundle"
         );

@@ -22,6 +22,9 @@ pub(crate) use partition::{
     register_partitions, wait_for_partition,
 };
 
+/// The udev symlink to a device labelled `cidata` (image/tree/usr/lib/udev/rules.d).
+pub(crate) const SEED_DEVICE: &str = "/dev/machined/seed";
+
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 // `lsblk` nests partitions under their disks only if the NAME column is requested.
@@ -233,6 +236,8 @@ fn to_partition(device: &BlockDevice) -> DiskPartition {
             .to_ascii_lowercase(),
         formatted: device.fstype.is_some(),
         raid_member: device.fstype.as_deref() == Some("linux_raid_member"),
+        seed: matches!(device.label.as_deref(), Some("cidata" | "CIDATA"))
+            && matches!(device.fstype.as_deref(), Some("vfat" | "iso9660")),
     }
 }
 

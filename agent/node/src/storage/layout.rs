@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use machine_config::MachineRecoveryKey;
 use machine_plan::disks::Disk;
-use machine_plan::layout::{ESP_NAME, SystemVolume, mirrored_volume_extents};
+use machine_plan::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume, mirrored_volume_extents};
 use machine_plan::mirror::MirrorId;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::programs;
 use crate::storage::disks::boot_block::clear_boot_block;
 use crate::storage::disks::table::{self, ExistingDataPolicy, PartitionEntry};
+use crate::storage::encryption::EncryptedVolume;
 use crate::storage::{disks, raid};
 
 pub use crate::storage::system_disks::current_layout;
@@ -96,7 +98,7 @@ pub(crate) enum NewLayout<'a> {
     },
 }
 
-/// The block devices that hold the volumes' file systems, and the disks below them.
+/// The partitions or arrays that hold the volumes, and the disks below them.
 #[derive(Debug, Clone)]
 pub(crate) struct SystemVolumes {
     pub disks: Vec<PathBuf>,
@@ -123,19 +125,59 @@ impl SystemVolumes {
             state: raid::array_device(SystemVolume::State),
         }
     }
+
+    /// Gives the chosen volumes new, empty file systems, which are encrypted if there is a key.
+    /// Returns the device of the state volume's file system. The volumes stay unlocked until
+    /// [`close_volumes`].
+    pub async fn format(
+        &self,
+        chosen: &[SystemVolume],
+        key: Option<&MachineRecoveryKey>,
+    ) -> anyhow::Result<PathBuf> {
+        let devices = [self.etcd.as_ref(), Some(&self.state)];
+        for (volume, device) in SystemVolume::ALL.into_iter().zip(devices) {
+            let Some(device) = device.filter(|_| chosen.contains(&volume)) else {
+                continue;
+            };
+            let encrypted = EncryptedVolume::System(volume);
+            encrypted.close().await?;
+            let device = match key {
+                Some(key) => encrypted.create_on(device, key).await?,
+                None => device.clone(),
+            };
+            format_volume(&device, volume).await?;
+        }
+        Ok(match key {
+            Some(_) => EncryptedVolume::System(SystemVolume::State).decrypted_device(),
+            None => self.state.clone(),
+        })
+    }
 }
 
-/// Creates and formats both volumes behind the OS slots of `disk`. A mirror's arrays keep running
-/// until [`raid::stop_arrays`].
+/// Locks the system volumes and stops their arrays, as far as they are open. Fails if one is mounted.
+pub(crate) async fn close_volumes() -> anyhow::Result<()> {
+    for volume in SystemVolume::ALL {
+        EncryptedVolume::System(volume).close().await?;
+    }
+    raid::stop_arrays().await
+}
+
+/// Creates and formats both volumes behind the OS slots of `disk`, and encrypts them if there is a
+/// key. Returns the device of the state volume's file system, which exists until [`close_volumes`].
 pub(crate) async fn create_volumes(
     disk: &Path,
     layout: NewLayout<'_>,
-) -> anyhow::Result<SystemVolumes> {
+    key: Option<&MachineRecoveryKey>,
+) -> anyhow::Result<PathBuf> {
     let NewLayout::Raid1 { spec, second } = layout else {
         run_repart(disk, Path::new(REPART_DEFINITIONS)).await?;
         let state = disks::wait_for_partition(disk, SystemVolume::State.name()).await?;
         disks::drop_page_cache(&state)?;
-        return SystemVolumes::on_single_disk(disk).await;
+        if key.is_none() {
+            return Ok(state);
+        }
+        let volumes = SystemVolumes::on_single_disk(disk).await?;
+        return volumes.format(&SystemVolume::ALL, key).await;
     };
     partition_first_disk(disk, spec).await?;
     let all: Vec<PathBuf> = [disk]
@@ -156,9 +198,10 @@ pub(crate) async fn create_volumes(
             members.push(member);
         }
         raid::create(volume, spec.id.uuid(volume), &members).await?;
-        format_volume(&raid::array_device(volume), volume).await?;
     }
-    Ok(SystemVolumes::on_mirror(all))
+    SystemVolumes::on_mirror(all)
+        .format(&SystemVolume::ALL, key)
+        .await
 }
 
 /// Creates and formats the volumes on a single disk, as the first boot of a raw disk image does.
@@ -235,6 +278,16 @@ pub(crate) async fn find_partition(
             volume.name()
         )
     })
+}
+
+/// Whether any of these disks has a state partition with the name that schedules a wipe.
+pub(crate) async fn is_wipe_pending(disks: &[PathBuf]) -> anyhow::Result<bool> {
+    for disk in disks {
+        if find_partition(disk, SystemVolume::State).await?.name == PENDING_WIPE_NAME {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Renames a disk's state partition, which schedules a wipe or ends it.

@@ -10,7 +10,6 @@ mod record;
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::layout::DiskLayout;
 use machine_plan::mirror::status::MirrorStatus;
 use serde::de::DeserializeOwned;
 
@@ -37,7 +36,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 /// Returns the state of the mirror, or `None` on a machine with a single system disk. The arrays
 /// are read from the kernel, so a failed disk is noticed even if the monitor is not running.
 pub fn observe_mirror() -> Option<MirrorStatus> {
-    (system_disks::current_layout() == DiskLayout::Raid1).then(|| MirrorStatus {
+    (system_disks::current_layout().mirrored).then(|| MirrorStatus {
         arrays: raid::observe_arrays(),
         disks: read_json(&runtime_file(DISKS_FILE)).unwrap_or_default(),
     })

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use machine_plan::layout::{DiskLayout, SystemVolume};
 use machine_plan::mirror::status::RaidMemberState;
 
-use crate::paths::MIRROR_RUNTIME_DIR;
+use crate::paths::{ENCRYPTION_RUNTIME_DIR, MIRROR_RUNTIME_DIR};
 use crate::storage::{disks, raid};
 
 /// The EFI system partition of the disk that the machine booted from, as linked by the initrd's
@@ -17,8 +17,8 @@ use crate::storage::{disks, raid};
 /// disk may be outdated or gone.
 pub const BOOTED_ESP_DEVICE: &str = "/dev/machined/esp";
 
-/// The state partition of a single system disk, under either of its partition names
-/// (image/initrd/init).
+/// The state volume: a partition under either of its names (image/initrd/init), an array, or the
+/// decrypted device once the volume has been unlocked.
 pub const STATE_DEVICE: &str = "/dev/machined/state";
 
 /// How long to wait for the lock. A rebuild holds it while it copies the OS.
@@ -26,10 +26,10 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the layout of the running machine.
 pub fn current_layout() -> DiskLayout {
-    if Path::new(MIRROR_RUNTIME_DIR).is_dir() {
-        DiskLayout::Raid1
-    } else {
-        DiskLayout::Single
+    DiskLayout {
+        mirrored: Path::new(MIRROR_RUNTIME_DIR).is_dir(),
+        // The directory exists once a volume has been unlocked.
+        encrypted: Path::new(ENCRYPTION_RUNTIME_DIR).is_dir(),
     }
 }
 
@@ -38,7 +38,7 @@ pub fn booted_disk() -> anyhow::Result<PathBuf> {
     // A wipe must also work if udev cannot probe a damaged boot partition.
     let by_state = |error| disks::parent_disk(Path::new(STATE_DEVICE)).map_err(|_| error);
     match disks::parent_disk(Path::new(BOOTED_ESP_DEVICE)) {
-        Err(error) if current_layout() == DiskLayout::Single => by_state(error),
+        Err(error) if !current_layout().mirrored => by_state(error),
         found => found,
     }
 }
@@ -56,7 +56,7 @@ pub struct SystemDisk {
 /// Returns the system disks, of which there is at least one. Changes are made on the first disk and
 /// copied to the second, so a disk that is in sync comes first, and then the booted disk.
 pub fn list() -> anyhow::Result<Vec<SystemDisk>> {
-    if current_layout() == DiskLayout::Single {
+    if !current_layout().mirrored {
         return Ok(vec![SystemDisk {
             disk: booted_disk()?,
             esp: BOOTED_ESP_DEVICE.into(),
@@ -117,7 +117,7 @@ pub struct SystemDisksLock {
 impl SystemDisksLock {
     /// Takes the lock, or returns `None` if another process holds it.
     pub fn try_acquire() -> anyhow::Result<Option<Self>> {
-        if current_layout() == DiskLayout::Single {
+        if !current_layout().mirrored {
             return Ok(Some(Self { _file: None }));
         }
         let file = File::open(MIRROR_RUNTIME_DIR).context("cannot lock the system disks")?;

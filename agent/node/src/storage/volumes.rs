@@ -11,7 +11,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use machine_config::DataVolume;
-use machine_plan::disks::{Disk, VolumeLocation, any_disk_matches, locate_volume};
+use machine_plan::disks::{
+    Disk, VolumeLocation, any_disk_matches, locate_encrypted_volume, locate_volume,
+};
+use machine_plan::layout::SystemVolume;
 use machine_plan::observed::{ObservedUnit, Probe};
 use machine_plan::render::{ETCD_DATA_DIR, VOLUMES_FILE};
 use rustix::fs::{major, minor};
@@ -20,7 +23,9 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use crate::conditions::{Condition, ConditionKind};
 use crate::durable;
 use crate::host::programs;
-use crate::storage::{disks, fsync};
+use crate::storage::{disks, encryption, fsync};
+
+pub(crate) mod encrypted;
 
 /// The systemd unit that mounts the volumes.
 const VOLUMES_UNIT: &str = "machined-volumes.service";
@@ -155,11 +160,21 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         disk,
         ..wanted.clone()
     };
-    let at = locate_volume(&disks, &resolved)
+    let is_etcd = wanted.mount_path == ETCD_DATA_DIR;
+    let is_encrypted = is_etcd && encryption::is_encrypted(SystemVolume::State);
+    let locate = if is_encrypted {
+        locate_encrypted_volume
+    } else {
+        locate_volume
+    };
+    let at = locate(&disks, &resolved)
         .map_err(|refusal| anyhow!("{}\nnext: {}", refusal.reason, refusal.hint))?;
     let partition = match at {
+        _ if is_encrypted => encrypted::open_or_create(at, wanted).await?,
         VolumeLocation::Existing(part) => PathBuf::from(&part.path),
-        VolumeLocation::ToCreate(disk) => create_volume(disk, wanted).await?,
+        VolumeLocation::ToCreate(disk) => {
+            create_partition(disk, wanted, &wanted.name, "Format=ext4\n").await?
+        }
     };
     let flags = mount_flags(&wanted.mount_path);
     let result = mount(&partition, &wanted.mount_path, c"ext4", flags, None);
@@ -170,7 +185,7 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
             wanted.mount_path
         )
     })?;
-    if wanted.mount_path == ETCD_DATA_DIR {
+    if is_etcd {
         let mount_point = Path::new(&wanted.mount_path);
         // Anyone who can read etcd's data can read every Secret in the cluster.
         std::fs::set_permissions(mount_point, Permissions::from_mode(0o700)).with_context(
@@ -195,16 +210,19 @@ fn mount_flags(mount_point: &str) -> MountFlags {
     flags
 }
 
-/// Partitions and formats a disk for a volume, and returns the partition. The table is written
-/// last, so a power failure leaves the disk unchanged or empty.
-async fn create_volume(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathBuf> {
+/// Gives a disk one partition for a volume, and returns the partition. `settings` are further lines
+/// for `systemd-repart`. The table is written last, so a power failure leaves the disk unchanged or
+/// empty.
+async fn create_partition(
+    disk: &Disk,
+    wanted: &DataVolume,
+    name: &str,
+    settings: &str,
+) -> anyhow::Result<PathBuf> {
     let dir = Path::new(DEFINITIONS_DIR).join(&wanted.name);
     std::fs::create_dir_all(&dir)
         .with_context(|| format!("cannot create directory {}", dir.display()))?;
-    let mut text = format!(
-        "[Partition]\nType=linux-generic\nLabel={}\nFormat=ext4\n",
-        wanted.name
-    );
+    let mut text = format!("[Partition]\nType=linux-generic\nLabel={name}\n{settings}");
     if let Some(bytes) = wanted.bytes {
         text.push_str(&format!("SizeMinBytes={bytes}\nSizeMaxBytes={bytes}\n"));
     }
@@ -220,7 +238,7 @@ async fn create_volume(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathB
         &disk.path,
     ];
     programs::run("systemd-repart", &args, "", FORMAT_TIMEOUT).await?;
-    disks::wait_for_partition(Path::new(&disk.path), &wanted.name).await
+    disks::wait_for_partition(Path::new(&disk.path), name).await
 }
 
 /// Clears the recorded inputs of the volumes unit if a volume's disk has disappeared, so that the

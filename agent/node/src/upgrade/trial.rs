@@ -3,6 +3,7 @@
 //! systemd starts this before the agent in any boot that the boot loader counts. The outcome of the
 //! last trial is stored for the agent to read.
 
+mod early_failure;
 mod health;
 
 use std::path::Path;
@@ -15,6 +16,7 @@ pub use machine_plan::trial::TrialOutcome;
 use machine_plan::trial::{HealthSnapshot, TrialProgress, health_check_for_trial_boot};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::early_failure::fail_trial_without_state;
 pub use self::health::sample_health;
 use crate::conditions::{Condition, ConditionKind};
 use crate::files;
@@ -200,6 +202,11 @@ impl TrialRecord {
         let Some(to) = other else { return self };
         self.outcome =
             TrialOutcome::from_booted_version(to, running, on_trial, self.starts, now_ms());
+        if let Some(outcome) = self.outcome.as_mut().filter(|outcome| !outcome.kept)
+            && let Some(why) = early_failure::stored_reason(self.number, to)
+        {
+            outcome.why = why;
+        }
         self
     }
 }
@@ -278,6 +285,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
         // An earlier run confirmed the entry and exited before it could finish.
         return finish_trial().await;
     };
+    early_failure::delete_stored_reason();
     hardware_watchdog::enable_for_trial_boot().await;
     let mut record = TrialRecord::for_boot_entry(TrialRecord::load(), &entry);
     record.save_progress(&entry);

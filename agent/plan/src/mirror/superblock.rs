@@ -17,6 +17,7 @@ const MAGIC: u32 = 0xa92b_4efc;
 // The offsets of fields in `struct mdp_superblock_1`.
 const FEATURES: usize = 8;
 const ARRAY_UUID: usize = 16;
+const DATA_OFFSET: usize = 128;
 const DEVICE_NUMBER: usize = 160;
 const EVENTS: usize = 200;
 const CHECKSUM: usize = 216;
@@ -28,6 +29,17 @@ const FEATURE_RECOVERY_OFFSET: u32 = 2;
 
 /// The number of members in a mirror. Higher role numbers mark spare and failed devices.
 const MIRROR_ROLES: u16 = 2;
+
+/// Returns the offset in bytes at which an array's data starts on the member with this superblock.
+/// The checksum is ignored, so that a wipe also finds the data behind a damaged superblock.
+pub fn array_data_offset(superblock: &[u8]) -> Option<u64> {
+    let sectors = superblock
+        .get(DATA_OFFSET..DATA_OFFSET + 8)?
+        .try_into()
+        .ok()?;
+    let offset = u64::from_le_bytes(sectors).checked_mul(512);
+    offset.filter(|_| superblock.starts_with(&MAGIC.to_le_bytes()))
+}
 
 /// The state of an array as one member last recorded it.
 #[derive(Debug, Clone, PartialEq, Eq)]

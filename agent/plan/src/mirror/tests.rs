@@ -32,6 +32,7 @@ fn installed_disk(serial: &str, id: &MirrorId) -> Disk {
         uuid: uuid.to_owned(),
         formatted: true,
         raid_member: name != "esp",
+        seed: false,
     };
     let partitions = [("esp", serial), ("etcd", &id.etcd), ("state", &id.state)];
     Disk {

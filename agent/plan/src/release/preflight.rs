@@ -133,7 +133,7 @@ mod tests {
             version: version("1.1.0"),
             min_version: version("1.0.0"),
             external_kernel: false,
-            disk_layout: DiskLayout::Single,
+            disk_layout: DiskLayout::SINGLE,
             version_on_trial: None,
             pins: &pins,
             api_server: None,
@@ -165,11 +165,20 @@ mod tests {
             assert!(found.contains(expected), "{expected} in {found}");
         }
         let mirrored = PreflightContext {
-            disk_layout: DiskLayout::Raid1,
+            disk_layout: DiskLayout::RAID1,
             ..passing.clone()
         };
         let found = preflight_failures(&manifest, &mirrored).join("\n");
         assert!(found.contains("does not support raid1"), "{found}");
+        let encrypted = PreflightContext {
+            disk_layout: DiskLayout {
+                mirrored: false,
+                encrypted: true,
+            },
+            ..passing.clone()
+        };
+        let found = preflight_failures(&manifest, &encrypted).join("\n");
+        assert!(found.contains("does not support luks2"), "{found}");
         let with_raid = ReleaseManifest {
             disk_layers: vec!["luks2".to_owned(), "raid1".to_owned()],
             ..manifest.clone()

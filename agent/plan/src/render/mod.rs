@@ -94,7 +94,8 @@ pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};
 pub use program_files::render_component_files;
 pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};
 pub(crate) use syslog::SYSLOG_FILES;
-pub use volumes::{MIRROR_SELECTORS_FILE, VOLUMES_FILE};
+pub(crate) use volumes::render_recovery_key_file;
+pub use volumes::{MIRROR_SELECTORS_FILE, RECOVERY_KEY_FILE, VOLUMES_FILE};
 pub use yaml::to_yaml;
 
 /// The directory of Kubernetes' config files and kubeconfigs.

@@ -1,6 +1,7 @@
 //! Renders the config's disk settings for the systemd units that manage the disks.
 
-use machine_config::MachineConfig;
+use machine_config::{ClusterSecrets, MachineConfig};
+use machine_pki::Secret;
 
 use crate::files::RenderedFile;
 use crate::mirror::rebuild::RebuildDiskSelectors;
@@ -29,4 +30,19 @@ pub(super) fn render_mirror_selectors_file(config: &MachineConfig) -> Option<Ren
         MIRROR_SELECTORS_FILE,
         format!("{text}\n"),
     ))
+}
+
+/// The file from which the units that manage encrypted volumes read the machine's hostname and
+/// recovery key, on one line each.
+pub const RECOVERY_KEY_FILE: &str = "/etc/machined-encryption/recovery-key";
+
+/// Renders the recovery key, or returns `None` if the config has no disk encryption.
+pub(crate) fn render_recovery_key_file(
+    config: &MachineConfig,
+    secrets: &ClusterSecrets,
+) -> Option<RenderedFile> {
+    let own = secrets.disk_recovery.machine_key.as_ref();
+    let own = own.filter(|_| config.encrypts_disks())?;
+    let text = [&own.hostname, "\n", own.key.passphrase().expose(), "\n"].concat();
+    Some(RenderedFile::secret(RECOVERY_KEY_FILE, Secret::new(text)))
 }

@@ -119,6 +119,7 @@ impl Cluster {
             registries: Default::default(),
             proxy: None,
             backup_store: None,
+            disk_recovery: Default::default(),
             machine_ca: pair(CaKind::Machine),
             kubernetes_ca: Some(pair(CaKind::Kubernetes)),
             etcd_ca: Some(pair(CaKind::Etcd)),

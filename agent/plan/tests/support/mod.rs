@@ -31,6 +31,7 @@ pub(crate) fn secrets() -> ClusterSecrets {
         registries: Default::default(),
         proxy: None,
         backup_store: None,
+        disk_recovery: Default::default(),
         machine_ca: authority("machined-ca"),
         kubernetes_ca: Some(authority("kubernetes")),
         etcd_ca: None,

@@ -7,6 +7,7 @@ machine:
   install:
     disk: {model: "Samsung SSD 9*", size: ">= 400 GB"}
     mirror: {serial: S64GNX0T654321}
+  encryption: {unlock: tpm}
   volumes:
     - name: longhorn
       disk: {serial: S64GNX0T123456}

@@ -136,6 +136,7 @@ fn describe_cluster(
         network_addon: args.network_addon.clone(),
         image: args.image.clone(),
         allow_scheduling_on_control_planes: args.allow_scheduling_on_control_planes,
+        encrypt_disks: args.encrypt,
         node_subnets: args.node_subnets.clone(),
         control_planes: nodes.control_planes,
         virtual_ip: args.virtual_ip.clone(),

@@ -51,6 +51,8 @@ pub async fn handle_install(
     let targets = targets.map_err(|refusal| {
         convert::config_field_conflict_status(field, refusal.reason, &refusal.hint)
     })?;
+    let checked = install::check_hardware_for_config(&bundle.config).await;
+    checked.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
     let plan = plan_response(&disks, &targets.first.path, targets.second.as_ref());
     if request.dry_run {
         return Ok(stream::iter([Ok(plan)]).boxed());

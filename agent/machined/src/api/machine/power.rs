@@ -91,6 +91,20 @@ impl MachineHandler {
         let (parts, force, purpose) = (&self.parts, operation.force, operation.verb.lock_purpose());
         let stored = async {
             let _request_guard = parts.operations.pending_request_guard();
+            let boots_again = matches!(
+                operation.verb,
+                MachineOperationKind::Reboot | MachineOperationKind::Upgrade { .. }
+            );
+            if let Some(why) = parts
+                .control
+                .disk_key_failure()
+                .filter(|_| boots_again && !force)
+            {
+                return Err(anyhow!(
+                    "this machine might stay locked after a reboot, because a key does not unlock {why}; \
+                     repair the TPM, or use --force if you can type the recovery key on the console"
+                ));
+            }
             // A member that leaves etcd has already had its own check, because the remaining
             // members need a smaller quorum.
             if !force

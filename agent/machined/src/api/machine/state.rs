@@ -5,6 +5,7 @@ use machine_node::conditions::ConditionKind;
 use machine_node::host::cmdline;
 use machine_node::host::image;
 use machine_node::ledger::{GenerationMetadata, GenerationState};
+use machine_node::storage::encryption::{EncryptedVolumeStatus, observe_encrypted_volumes};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts};
 use machine_plan::machine_operation::MachineOperationKind;
@@ -95,6 +96,10 @@ impl MachineHandler {
                 .rollout()
                 .filter(|last| last.needs_leader())
                 .map(|open| rollout_summary_to_proto(&open)),
+            encrypted_volumes: observe_encrypted_volumes()
+                .into_iter()
+                .map(encrypted_volume_to_proto)
+                .collect(),
             system: Some(os_versions_and_upgrade_status(
                 &self.parts.control.installed_versions(),
             )),
@@ -170,6 +175,14 @@ impl MachineHandler {
                 "invalid Inspect request: the field \"what\" must be OBSERVED, DESIRED or PLAN",
             )),
         }
+    }
+}
+
+fn encrypted_volume_to_proto(status: EncryptedVolumeStatus) -> v1::EncryptedVolume {
+    v1::EncryptedVolume {
+        name: status.volume.name().to_owned(),
+        unlocked_by: status.unlocked_by.as_str().to_owned(),
+        recovery_key_id: status.recovery_key_id.unwrap_or_default(),
     }
 }
 

@@ -40,6 +40,23 @@ async fn reboot_is_recorded_shown_in_status_and_can_be_cancelled() {
 }
 
 #[tokio::test]
+async fn machine_with_a_failed_disk_key_refuses_a_reboot_but_shuts_down() {
+    let served = start_api().await;
+    *served.control.disk_key_failure.lock().unwrap() = Some("the state volume".to_owned());
+    let mut client = client(&served, "machined:operator").await;
+    let refused = client
+        .reboot(v1::RebootRequest::default())
+        .await
+        .unwrap_err();
+    assert!(refused.message().contains("might stay locked"), "{refused}");
+    assert!(served.operations.current_operation().is_none());
+    client
+        .shutdown(v1::ShutdownRequest::default())
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
 async fn machine_needed_for_quorum_refuses_reboot_unless_forced() {
     let served = start_api().await;
     *served.control.shutdown_refusal.lock().unwrap() = Some("1 of 3 voters".to_owned());

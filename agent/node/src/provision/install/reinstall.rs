@@ -24,6 +24,9 @@ use crate::ledger::Ledger;
 use crate::paths;
 use crate::storage::disks::boot_block::clear_boot_block;
 use crate::storage::disks::table::{self, PartitionEntry};
+use crate::storage::encryption::EncryptedVolume;
+use crate::storage::encryption::luks::has_luks_header;
+use crate::storage::layout::close_volumes;
 use crate::storage::mirror::assembly::DiscoveredMirrorDisks;
 use crate::storage::{disks, raid};
 use crate::upgrade::release::{self, EMPTY_SLOT_NAME};
@@ -244,8 +247,18 @@ impl ExistingInstallation {
                 raid::array_device(SystemVolume::State)
             }
         };
-        let read = run_blocking(move || state::with_read_only_state(&device, reader)).await;
-        raid::stop_arrays().await.and(read)
+        let read = async {
+            let mut device = device;
+            if has_luks_header(&device)? {
+                let opened = EncryptedVolume::System(SystemVolume::State)
+                    .open_unattended(&device, None)
+                    .await;
+                device = opened.context("a reinstall of an encrypted machine needs its TPM; enrol the TPM from a rescue system, or do a fresh install")?;
+            }
+            run_blocking(move || state::with_read_only_state(&device, reader)).await
+        };
+        let read = read.await;
+        close_volumes().await.and(read)
     }
 
     /// Reads the result of the last upgrade from the state volume. Returns an empty history if the

@@ -3,13 +3,14 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Seek, SeekFrom};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use machine_plan::disks::{Disk, DisplaySize};
-use machine_plan::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume};
+use machine_plan::layout::{ESP_NAME, SystemVolume};
+use machine_plan::mirror::superblock::{SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET, array_data_offset};
 use machine_plan::reset::ExtraWipeTargets;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
@@ -19,7 +20,7 @@ use crate::host::cmdline;
 use crate::host::{firmware, programs};
 use crate::storage::disks::boot_block::clear_boot_block;
 use crate::storage::layout::{
-    SystemVolumes, find_partition, format_volume, rename_state_partition,
+    SystemVolumes, format_volume, is_wipe_pending, rename_state_partition,
 };
 use crate::storage::{disks, system_disks};
 use crate::upgrade::boot_loader::esp::MountedEsp;
@@ -56,6 +57,9 @@ pub(crate) struct OutOfSyncMirrorDisks {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum WipeStep {
+    /// Erases the place of a LUKS header, which makes an encrypted volume unreadable at once. A
+    /// failure does not stop the wipe.
+    DestroyKeys(PathBuf),
     /// Makes an outdated disk unbootable, given its boot partition. A failure does not stop the wipe.
     DisableBoot(PathBuf),
     /// Erases an additional disk or one of its partitions. A failure does not stop the wipe.
@@ -74,21 +78,12 @@ pub(super) fn log_progress(message: &str) {
     boot::write_to_consoles(&format!("machined: reset: {message}"));
 }
 
-async fn is_wipe_pending(volumes: &SystemVolumes) -> anyhow::Result<bool> {
-    for disk in &volumes.disks {
-        if find_partition(disk, SystemVolume::State).await?.name == PENDING_WIPE_NAME {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Wipes the volumes if a reset has marked any of their disks.
 pub(crate) async fn run_pending_wipe(
     volumes: &SystemVolumes,
     outdated: &OutOfSyncMirrorDisks,
 ) -> anyhow::Result<()> {
-    if !is_wipe_pending(volumes).await? {
+    if !is_wipe_pending(&volumes.disks).await? {
         return Ok(());
     }
     let mut not_wiped = SkippedDisks::default();
@@ -217,7 +212,28 @@ fn plan_steps(
     // reports again.
     steps.push(WipeStep::Report(volumes.state.clone()));
     steps.extend(volumes.disks.iter().cloned().map(WipeStep::Finish));
-    steps
+    // The other steps can take hours. The state volume has the CA keys, so it comes first.
+    let erased = steps.iter().rev().filter_map(|step| match step {
+        WipeStep::Erase(device) | WipeStep::EraseExtra(device) => Some(device.clone()),
+        _ => None,
+    });
+    let extra_partitions = extra_disks.iter().flat_map(|disk| &disk.partitions);
+    let mut key_devices: Vec<PathBuf> = erased.collect();
+    key_devices.retain(|device| {
+        extra_disks
+            .iter()
+            .all(|disk| Path::new(&disk.path) != device)
+    });
+    key_devices.extend(
+        extra_partitions
+            .filter(|_| !wipe.quick)
+            .map(|part| part.path.clone().into()),
+    );
+    key_devices
+        .into_iter()
+        .map(WipeStep::DestroyKeys)
+        .chain(steps)
+        .collect()
 }
 
 async fn run_step(
@@ -226,6 +242,15 @@ async fn run_step(
     not_wiped: &mut SkippedDisks,
 ) -> anyhow::Result<()> {
     match step {
+        WipeStep::DestroyKeys(device) => {
+            if let Err(error) = destroy_keys(device) {
+                not_wiped.add_skipped_disk(format!(
+                    "cannot erase the start of {}: {error}",
+                    device.display()
+                ));
+            }
+            Ok(())
+        }
         WipeStep::DisableBoot(esp) => {
             if let Err(error) = clear_boot_block(esp, 0, &[]) {
                 log_progress(&format!(
@@ -254,14 +279,35 @@ async fn run_step(
     }
 }
 
+/// Opens a device for writing. `O_EXCL` makes the open fail if any part of the device is mounted.
+fn open_exclusively(device: &Path) -> std::io::Result<File> {
+    let exclusive = OFlags::EXCL.bits().cast_signed();
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags(exclusive)
+        .open(device)
+}
+
+/// Zeroes the [`EDGE_BYTES`] that hold a LUKS2 header and its keys. On a member of a RAID array,
+/// they start at the array's data offset, which may be over 100 MiB.
+fn destroy_keys(device: &Path) -> std::io::Result<()> {
+    let mut file = open_exclusively(device)?;
+    let length = file.seek(SeekFrom::End(0))?;
+    let mut superblock = [0; SUPERBLOCK_BYTES];
+    let superblock = file
+        .read_exact_at(&mut superblock, SUPERBLOCK_OFFSET)
+        .map(|()| superblock);
+    let offset = superblock.ok().and_then(|bytes| array_data_offset(&bytes));
+    let offset = offset.filter(|offset| *offset < length).unwrap_or(0);
+    zero_range(&file, offset, EDGE_BYTES.min(length - offset))?;
+    file.sync_all()
+}
+
 async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
     let path = device.display().to_string();
     let zeros = || {
-        // `O_EXCL` makes the open fail if any part of the device is mounted.
-        let mut file = OpenOptions::new()
-            .write(true)
-            .custom_flags(OFlags::EXCL.bits().cast_signed())
-            .open(device)?;
+        let mut file = open_exclusively(device)?;
         let length = file.seek(SeekFrom::End(0))?;
         log_progress(&format!("wiping {path}, {}", DisplaySize(length)));
         let edge = EDGE_BYTES.min(length);

@@ -12,9 +12,6 @@ use rustix::fs::OFlags;
 
 use crate::host::systemd::Systemd;
 
-/// The udev symlink to a disk labeled `cidata` (image/tree/usr/lib/udev/rules.d).
-pub const SEED_DEVICE: &str = "/dev/machined/seed";
-
 /// The systemd unit that mounts the seed.
 const MOUNT_UNIT: &str = "run-machined\\x2dseed.mount";
 

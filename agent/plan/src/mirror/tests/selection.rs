@@ -92,7 +92,7 @@ fn reset_treats_both_disks_as_system_disks_and_warns_if_one_is_missing() {
             other_disk("data", DiskContents::Empty),
         ],
         state_partition: "/dev/b-state".to_owned(),
-        layout: DiskLayout::Raid1,
+        layout: DiskLayout::RAID1,
         ..StorageInventory::default()
     };
     let preview = preview_reset(&storage, WipeScope::Everything, &[]);
@@ -125,12 +125,12 @@ fn mirror_cannot_be_added_to_a_single_disk_in_service_but_may_be_removed_from_th
             .unwrap()
             .config
     });
-    let conflict = check_disk_layout(DiskLayout::Single, &mirrored).unwrap_err();
+    let conflict = check_disk_layout(DiskLayout::SINGLE, &mirrored).unwrap_err();
     assert!(conflict.hint.contains("machinectl reset"), "{conflict}");
     for (layout, config) in [
-        (DiskLayout::Single, &plain),
-        (DiskLayout::Raid1, &plain),
-        (DiskLayout::Raid1, &mirrored),
+        (DiskLayout::SINGLE, &plain),
+        (DiskLayout::RAID1, &plain),
+        (DiskLayout::RAID1, &mirrored),
     ] {
         assert_eq!(check_disk_layout(layout, config), Ok(()));
     }

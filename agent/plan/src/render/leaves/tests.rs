@@ -49,6 +49,7 @@ fn worker_gets_only_the_ca_certificate_and_a_bootstrap_token() {
         registries: Default::default(),
         proxy: None,
         backup_store: None,
+        disk_recovery: Default::default(),
         machine_ca: pair(None),
         // The CA key must not be written, even if a worker's config wrongly contains it.
         kubernetes_ca: Some(pair(Some(Secret::new("KEY".to_owned())))),

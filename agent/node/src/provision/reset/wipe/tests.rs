@@ -3,8 +3,10 @@ mod real {
     use std::os::unix::fs::FileExt;
 
     use machine_plan::disks::{DiskContents, DiskPartition};
+    use machine_plan::layout::PENDING_WIPE_NAME;
 
     use super::super::*;
+    use crate::storage::layout::find_partition;
     use crate::testing::disk::{LoopDisk, run};
 
     const SYSTEM_DISK_TABLE: &str =
@@ -169,13 +171,13 @@ mod real {
                     .into(),
                 missing: Vec::new(),
             };
-            assert!(!is_wipe_pending(&volumes).await.unwrap());
+            assert!(!is_wipe_pending(&volumes.disks).await.unwrap());
             rename_state_partition(current[marked].path(), PENDING_WIPE_NAME)
                 .await
                 .unwrap();
             for step in plan_steps(&volumes, &outdated, &wipe, &[]) {
                 let has_secrets = count_secrets(&arrays) + count_secrets(&old) > 0;
-                let is_pending = is_wipe_pending(&volumes).await.unwrap();
+                let is_pending = is_wipe_pending(&volumes.disks).await.unwrap();
                 assert!(
                     is_pending || !has_secrets,
                     "a power cut before {step:?} ends the wipe"
@@ -184,7 +186,7 @@ mod real {
                     .await
                     .unwrap();
             }
-            assert!(!is_wipe_pending(&volumes).await.unwrap());
+            assert!(!is_wipe_pending(&volumes.disks).await.unwrap());
             assert_eq!((count_secrets(&arrays), count_secrets(&old)), (0, 0));
             assert_eq!(label(&arrays.parts()[1]), "state");
             assert_eq!(
@@ -193,6 +195,69 @@ mod real {
                 "the outdated disk still boots"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn keys_are_destroyed_first_and_also_behind_the_raid_superblock_of_an_outdated_disk() {
+        const MAGIC: &[u8] = b"LUKS\xba\xbe";
+        // The offset that mdadm chooses for a large disk. A quick wipe of both ends does not reach it.
+        const DATA_OFFSET: u64 = 129 << 20;
+        let current = LoopDisk::new(100 << 20, SYSTEM_DISK_TABLE);
+        let old = LoopDisk::new(200 << 20, "label: gpt\nsize=180MiB, name=state\n");
+        let data = LoopDisk::new(100 << 20, DATA_DISK_TABLE);
+        let write = |device: &str, bytes: &[u8], at| {
+            let file = File::options().write(true).open(device).unwrap();
+            file.write_all_at(bytes, at).unwrap();
+            file.sync_all().unwrap();
+        };
+        for device in [&current.parts()[1], &current.parts()[2], &data.parts()[1]] {
+            write(device, MAGIC, 0);
+        }
+        let member = &old.parts()[0];
+        write(member, &0xa92b_4efc_u32.to_le_bytes(), SUPERBLOCK_OFFSET);
+        write(
+            member,
+            &(DATA_OFFSET / 512).to_le_bytes(),
+            SUPERBLOCK_OFFSET + 128,
+        );
+        write(member, MAGIC, DATA_OFFSET);
+        let headers = || {
+            let count = |disk: &LoopDisk| {
+                disk.bytes()
+                    .chunks(1 << 20)
+                    .filter(|piece| piece.starts_with(MAGIC))
+                    .count()
+            };
+            [&current, &old, &data].map(count)
+        };
+        assert_eq!(headers(), [2, 1, 1]);
+
+        let mut old_disk = observed_disk(&old);
+        old_disk.partitions[0].name = "state".to_owned();
+        let outdated = OutOfSyncMirrorDisks {
+            attached: vec![(old_disk, SystemVolume::State)],
+            missing: Vec::new(),
+        };
+        let volumes = SystemVolumes::on_single_disk(current.path()).await.unwrap();
+        let steps = plan_steps(
+            &volumes,
+            &outdated,
+            &ExtraWipeTargets::default(),
+            &[observed_disk(&data)],
+        );
+        for step in steps
+            .iter()
+            .take_while(|step| matches!(step, WipeStep::DestroyKeys(_)))
+        {
+            run_step(step, false, &mut SkippedDisks::default())
+                .await
+                .unwrap();
+        }
+        assert_eq!(
+            headers(),
+            [1, 0, 0],
+            "only the etcd volume is kept: {steps:?}"
+        );
     }
 
     #[tokio::test]

@@ -1,13 +1,17 @@
-//! Implements the API's access to the mirror of the system disk.
+//! Implements the API's access to the mirror and the encryption of the system disks.
 
 use machine_node::NodeError;
-use machine_node::storage::mirror;
+use machine_node::storage::{encryption, mirror};
 use machine_plan::mirror::status::MirrorStatus;
 
 use super::RealNodeControl;
-use crate::api::control::DiskMirrorControl;
+use crate::api::control::SystemDiskControl;
 
-impl DiskMirrorControl for RealNodeControl {
+impl SystemDiskControl for RealNodeControl {
+    fn disk_key_failure(&self) -> Option<String> {
+        encryption::disk_key_failure()
+    }
+
     fn mirror_status(&self) -> Option<MirrorStatus> {
         mirror::observe_mirror()
     }

@@ -1,0 +1,175 @@
+//! The `recovery-key` and `rotate recovery-key` commands, for machines with encrypted disks. Both work
+//! on local files only.
+
+use std::path::{Path, PathBuf};
+
+use machine_config::generate::{
+    cluster_id_from_machine_ca, render_disk_recovery_yaml, replace_disk_recovery_in_yaml,
+};
+use machine_config::{
+    ClusterSecrets, ConfigBundle, DiskRecoverySecrets, Hostname, MachineRecoveryKey,
+};
+use machine_pki::{Secret, random_encryption_key};
+
+use super::generate::checks;
+use crate::args::RecoveryKeyArgs;
+use crate::command;
+use crate::documents::{self, is_only_change};
+use crate::failure::Failure;
+use crate::files::{self, FilePermissions};
+
+/// Prints a machine's recovery key on standard output, and its ID on standard error.
+pub(super) fn print_recovery_key(args: &RecoveryKeyArgs) -> Result<(), Failure> {
+    if let Err(problem) = args.hostname.parse::<Hostname>() {
+        let message = format!("hostname {} {}", args.hostname, problem.message);
+        return Err(Failure::usage(message)
+            .with_next_step("use the hostname that the machine's console shows"));
+    }
+    let secret = cluster_recovery_secret(&documents::read_secrets(&args.secrets)?)?;
+    let own = MachineRecoveryKey::derive(&secret, &args.hostname);
+    crate::tell!(
+        "recovery key of {}, with ID {}:",
+        own.hostname,
+        own.key.id()
+    );
+    let text = if args.yaml {
+        render_disk_recovery_yaml(&machine_fields(own))
+    } else {
+        Secret::new([own.key.passphrase().expose(), "\n"].concat())
+    };
+    files::print_to_stdout(text.expose())
+}
+
+fn cluster_recovery_secret(secrets: &ClusterSecrets) -> Result<Secret, Failure> {
+    secrets.effective_disk_recovery_secret().ok_or_else(|| {
+        Failure::refused("the secrets file has neither diskRecoverySecret nor the key of machineCA")
+    })
+}
+
+fn machine_fields(key: MachineRecoveryKey) -> DiskRecoverySecrets {
+    DiskRecoverySecrets {
+        cluster_secret: None,
+        machine_key: Some(key),
+    }
+}
+
+/// Gives the cluster in `folder` a new recovery secret, and its encrypted machines new keys.
+pub(super) fn rotate_recovery_keys(folder: &Path) -> Result<(), Failure> {
+    let secrets_path = folder.join("secrets.yaml");
+    let secrets = documents::read_secrets(&secrets_path)?;
+    let id = cluster_id_from_machine_ca(&secrets).unwrap_or_default();
+    let machines: Vec<_> = checks::read_valid_configs_in_dir(folder)
+        .filter(|(_, bundle)| bundle.config.cluster_id() == id && bundle.config.encrypts_disks())
+        .collect();
+    refuse_invalid_encrypted_configs(folder)?;
+    if machines.is_empty() {
+        let message = format!(
+            "{} has no valid config with machine.encryption for this cluster",
+            folder.display()
+        );
+        return Err(
+            Failure::usage(message).with_next_step("specify the directory that `gen config` wrote")
+        );
+    }
+    // The secrets file is written first, so a config with another key means that the previous run
+    // was interrupted.
+    let mut edits = edit_outdated_configs(&machines, &cluster_recovery_secret(&secrets)?)?;
+    if edits.is_empty() {
+        let secret = random_encryption_key().map_err(|error| {
+            Failure::failed(format!("cannot generate a new recovery secret: {error}"))
+        })?;
+        edits = edit_outdated_configs(&machines, &secret)?;
+        let fields = DiskRecoverySecrets {
+            cluster_secret: Some(secret),
+            machine_key: None,
+        };
+        let text = text_with_fields(&secrets_path, fields)?;
+        files::back_up_if_changed(&secrets_path, text.expose().as_bytes())?;
+        edits.insert(0, (&secrets_path, text));
+    } else {
+        crate::tell!(
+            "finishing the previous rotation, which did not reach all configs; the recovery secret is not replaced again"
+        );
+    }
+    for (path, text) in edits {
+        files::write_atomically(path, text.expose().as_bytes(), FilePermissions::Owner)?;
+        crate::tell!("wrote {}", path.display());
+    }
+    crate::tell!(
+        "update every copy of {}, and keep the previous file: a machine has its previous key until its config is applied",
+        secrets_path.display()
+    );
+    for has_secrets in [true, false] {
+        let group = machines
+            .iter()
+            .filter(|(_, bundle)| bundle.secrets.is_some() == has_secrets);
+        let files: String = group
+            .map(|(path, _)| command!(" -f {}", path.display()))
+            .collect();
+        if files.is_empty() {
+            continue;
+        }
+        let mut apply = "machinectl apply-config".to_owned() + &files;
+        if !has_secrets {
+            apply.push_str(&command!(" --secrets {}", secrets_path.display()));
+        }
+        crate::tell!("next: {apply}");
+    }
+    Ok(())
+}
+
+/// Fails if a config with a recovery key is invalid, because its machine would keep the old key.
+fn refuse_invalid_encrypted_configs(folder: &Path) -> Result<(), Failure> {
+    let paths = std::fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    for path in
+        paths.filter(|path| path.is_file() && path.extension().is_some_and(|kind| kind == "yaml"))
+    {
+        let text = Secret::new(files::read_text(&path).unwrap_or_default());
+        let text = text.expose();
+        if text.contains("diskRecoveryKey")
+            && machine_config::parse_and_validate(text.as_bytes()).is_err()
+        {
+            let message = format!(
+                "cannot replace the recovery key in {}, because the config is not valid",
+                path.display()
+            );
+            return Err(Failure::refused(message)
+                .with_next_step(command!("machinectl validate {}", path.display())));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the new text of each config whose recovery key is not derived from `secret`.
+fn edit_outdated_configs<'a>(
+    machines: &'a [(PathBuf, ConfigBundle)],
+    secret: &Secret,
+) -> Result<Vec<(&'a Path, Secret)>, Failure> {
+    let mut edits = Vec::new();
+    for (path, bundle) in machines {
+        let key = MachineRecoveryKey::derive(secret, bundle.config.hostname().as_str());
+        if bundle.disk_recovery_key().is_some_and(|own| *own != key) {
+            edits.push((path.as_path(), text_with_fields(path, machine_fields(key))?));
+        }
+    }
+    Ok(edits)
+}
+
+/// Returns the file's text with the recovery fields replaced, after checking that nothing else changed.
+fn text_with_fields(path: &Path, fields: DiskRecoverySecrets) -> Result<Secret, Failure> {
+    let old = Secret::new(files::read_text(path)?);
+    let new = replace_disk_recovery_in_yaml(&old, &fields);
+    if is_only_change(&old, &new, |secrets| secrets.disk_recovery = fields) {
+        return Ok(new);
+    }
+    let message = format!(
+        "cannot edit {}: its ClusterSecrets are not in the format that machinectl writes",
+        path.display()
+    );
+    Err(Failure::refused(message)
+        .with_next_step("start each top-level field of that document on a line of its own"))
+}

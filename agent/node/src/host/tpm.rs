@@ -1,0 +1,66 @@
+//! Seals data to the machine's TPM, with `systemd-creds`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use machine_pki::Secret;
+
+use crate::host::programs;
+
+/// The kernel's resource manager for a TPM 2.0. A TPM 1.2 has none.
+const DEVICE: &str = "/dev/tpmrm0";
+
+/// Timeout for one use of the TPM. Some TPMs need a minute to generate their storage key.
+pub(crate) const TPM_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Sealed data carries this name, and is rejected under any other.
+const NAME_OPTION: &str = "--name=machined";
+
+/// Whether the kernel has found a TPM 2.0.
+pub(crate) fn is_present() -> bool {
+    Path::new(DEVICE).exists()
+}
+
+/// Encrypts at most 1 MiB of text so that only this TPM can decrypt it, whatever the machine boots.
+pub(crate) async fn seal(text: &Secret) -> anyhow::Result<String> {
+    // Without the empty option, systemd binds the data to PCR 7.
+    let arguments = [
+        "encrypt",
+        NAME_OPTION,
+        "--with-key=tpm2",
+        "--tpm2-pcrs=",
+        "-",
+        "-",
+    ];
+    programs::run("systemd-creds", &arguments, text.expose(), TPM_TIMEOUT).await
+}
+
+/// Decrypts the result of [`seal`].
+pub(crate) async fn unseal(sealed: &str) -> anyhow::Result<Secret> {
+    let arguments = ["decrypt", NAME_OPTION, "-", "-"];
+    let text = programs::run("systemd-creds", &arguments, sealed, TPM_TIMEOUT).await?;
+    Ok(Secret::new(text))
+}
+
+/// Checks that the machine has a TPM that can seal and unseal data.
+pub(crate) async fn check_works() -> anyhow::Result<()> {
+    ensure!(is_present(), "no TPM 2.0 was found");
+    let sample = Secret::new("test".to_owned());
+    let sealed = seal(&sample).await.context("the TPM cannot seal a key")?;
+    let unsealed = unseal(&sealed)
+        .await
+        .context("the TPM cannot unseal a key")?;
+    ensure!(unsealed == sample, "the TPM has returned a wrong key");
+    Ok(())
+}
+
+/// Fails with advice for the operator unless the TPM can protect encrypted disks.
+pub async fn require_for_encryption() -> anyhow::Result<()> {
+    check_works().await.map_err(|error| {
+        anyhow::anyhow!(
+            "machine.encryption needs a working TPM 2.0: {error:#}\n\
+             next: turn on the TPM in the firmware's settings, add a virtual TPM to the VM, or remove machine.encryption"
+        )
+    })
+}
