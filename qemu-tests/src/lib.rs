@@ -5,6 +5,7 @@ mod bays;
 mod command;
 pub mod conformance;
 mod deadline;
+pub mod disk_rig;
 mod emulation;
 mod hypervisor;
 mod local;

@@ -70,8 +70,17 @@ impl Serial {
 
     /// Waits for a line that contains `text` and returns it.
     pub(crate) fn wait(&self, text: &str, deadline: &Deadline) -> anyhow::Result<String> {
+        self.wait_from(0, text, deadline)
+    }
+
+    /// Like [`Serial::wait`], and ignores the lines before index `seen`.
+    pub(crate) fn wait_from(
+        &self,
+        mut seen: usize,
+        text: &str,
+        deadline: &Deadline,
+    ) -> anyhow::Result<String> {
         let mut lines = self.0.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut seen = 0;
         loop {
             if let Some(line) = lines.0[seen..].iter().find(|line| line.contains(text)) {
                 return Ok(line.clone());

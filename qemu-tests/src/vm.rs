@@ -235,6 +235,8 @@ pub(crate) struct Resume {
 pub struct Machine {
     child: Child,
     serial: Serial,
+    /// The index of the first console line that [`Machine::console`] searches.
+    console_start: usize,
     shell: Option<Shell>,
     _tpm: Option<Tpm>,
     /// The machine API, on this host's loopback.
@@ -414,6 +416,7 @@ impl Machine {
         let mut machine = Self {
             child,
             serial: Serial::follow(earlier.chain(out), &spec.file(test_dir, "serial.log"))?,
+            console_start: 0,
             shell: None,
             _tpm: tpm,
             api: format!("127.0.0.1:{api}"),
@@ -427,10 +430,21 @@ impl Machine {
 
     /// Waits for a line on the console.
     pub fn console(&self, text: &str, seconds: u64) -> anyhow::Result<String> {
-        self.serial.wait(
+        self.serial.wait_from(
+            self.console_start,
             text,
             &Deadline::new(seconds, format!("{text:?} on the console")),
         )
+    }
+
+    /// Makes [`Machine::console`] ignore the lines so far, before a reboot prints them again.
+    pub fn forget_console(&mut self) {
+        self.console_start = self.serial.line_count();
+    }
+
+    /// Returns the console's output since [`Machine::forget_console`], or since power-on.
+    pub fn console_text(&self) -> String {
+        self.serial.lines_from(self.console_start).join("\n")
     }
 
     /// Types a line on the serial console.

@@ -1,17 +1,17 @@
 //! Tests a machine whose system disk is mirrored on two NVMe disks.
 
-#[path = "long_mirror/rig.rs"]
-mod rig;
-
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
+use qemu_tests::disk_rig::{
+    BOOT_TIMEOUT, Rig, SERVING, assert_booted, assert_marker, config_key_line, disk_contains, node,
+    write_marker,
+};
 use qemu_tests::{
     Machine, apply, empty_disk, kubectl, pods_ready, ready_kubeconfig, upgrade, wait_until_settled,
 };
-use rig::{BOOT_TIMEOUT, Rig, SERVING, assert_booted, assert_marker, node, write_marker};
 
 const BY_SERIAL: &str = "{mirror: {serial: second}}";
 
@@ -154,11 +154,7 @@ fn outdated_disk_is_never_trusted_and_a_new_disk_is_rebuilt() -> anyhow::Result<
     let mut rig = Rig::new("mirror-outdated", both)?;
     empty_disk(&rig.first.file)?;
     empty_disk(&rig.second.file)?;
-    let secrets = rig
-        .config
-        .with_file_name("secrets.yaml")
-        .display()
-        .to_string();
+    let secrets = rig.secrets_path();
     rig.attach_installer(&["--secrets", &secrets, "--machine", &rig.config_path()])?;
     let mut machine = rig.power_on(&[&rig.first, &rig.second])?;
     machine.console("cp1 will be mirrored on ", BOOT_TIMEOUT)?;
@@ -254,7 +250,11 @@ fn upgrade_reinstall_and_reset_cover_both_disks() -> anyhow::Result<()> {
     // The config is stored in clear text, so a search finds it on each disk until the reset.
     let key = config_key_line(&rig.config)?;
     for disk in [&rig.first, &rig.second] {
-        ensure!(contains(&disk.file, &key)?, "{} has no config", disk.serial);
+        ensure!(
+            disk_contains(&disk.file, &key)?,
+            "{} has no config",
+            disk.serial
+        );
     }
     let preview = rig.run(
         &machine,
@@ -267,33 +267,13 @@ fn upgrade_reinstall_and_reset_cover_both_disks() -> anyhow::Result<()> {
     machine.cut_power();
     for disk in [&rig.first, &rig.second] {
         ensure!(
-            !contains(&disk.file, &key)?,
+            !disk_contains(&disk.file, &key)?,
             "{} still has the config",
             disk.serial
         );
     }
     rig.test_dir.done();
     Ok(())
-}
-
-/// Returns a line of a private key in the config.
-fn config_key_line(config: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(config)?;
-    let mut lines = text
-        .lines()
-        .skip_while(|line| !line.contains("PRIVATE KEY"));
-    let line = lines
-        .nth(2)
-        .ok_or_else(|| anyhow!("the config has no private key"))?;
-    Ok(line.trim().to_owned())
-}
-
-/// Whether the allocated blocks of a qcow2 file contain the text.
-fn contains(disk: &Path, text: &str) -> anyhow::Result<bool> {
-    let args = ["-qaF", "--", text, &disk.display().to_string()];
-    let result = qemu_tests::run(Path::new("grep"), &args, &[], 300)?;
-    ensure!(result.code < 2, "{}", result.stderr);
-    Ok(result.code == 0)
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::table::Table;
 
 /// A unit that prints the guest's uptime once the unit substituted for `AFTER` has started. Both
 /// sides use this unit, so its overhead is the same.
-const STAMP: &str = r#"[Unit]
+pub const STAMP: &str = r#"[Unit]
 Description=Bench stamp
 DefaultDependencies=no
 After=AFTER

@@ -7,6 +7,7 @@ mod balancer;
 mod boots;
 mod client;
 mod effort;
+mod encryption;
 mod endpoint;
 mod forwarder;
 mod guest;
@@ -48,6 +49,9 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     if settings.wants("boot") {
         boots::compare(settings, table)?;
+    }
+    if settings.wants("encryption") {
+        encryption::compare(settings, table)?;
     }
     let parts: [(&str, Part); 7] = [
         ("join", join::compare),

@@ -6,9 +6,19 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 11] = [
-    "ready", "boot", "join", "learner", "load", "endpoint", "balancer", "agents", "look",
-    "secrets", "sizes",
+const PARTS: [&str; 12] = [
+    "ready",
+    "boot",
+    "encryption",
+    "join",
+    "learner",
+    "load",
+    "endpoint",
+    "balancer",
+    "agents",
+    "look",
+    "secrets",
+    "sizes",
 ];
 
 /// The paths of the binaries under test, and how many times each benchmark runs.

@@ -1,13 +1,13 @@
-//! A server with two hot-swap NVMe bays, and the steps that the mirror tests share.
+//! A server with two hot-swap NVMe bays, and the steps that the mirror and encryption tests share.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use qemu_tests::{
+use crate::{
     Deadline, DiskBays, Image, Machine, NvmeDisk, Server, Spec, TestDir, empty_disk,
     lone_control_plane, machinectl, machinectl_fails, put,
 };
+use anyhow::{Context, ensure};
 
 pub const SERVING: &str = "cp1 is serving the machine API";
 
@@ -102,6 +102,30 @@ impl Rig {
         self.config.display().to_string()
     }
 
+    pub fn secrets_path(&self) -> String {
+        self.config
+            .with_file_name("secrets.yaml")
+            .display()
+            .to_string()
+    }
+
+    /// Adds encryption to the config, as the manual describes for an existing machine.
+    pub fn turn_on_encryption(&self) -> anyhow::Result<()> {
+        self.edit_config("machine:\n", "machine:\n  encryption: {}\n")?;
+        let args = [
+            "recovery-key",
+            "cp1",
+            "--secrets",
+            &self.secrets_path(),
+            "--yaml",
+        ];
+        let field = machinectl(self.home(), &args, 60)?;
+        put(
+            &self.config,
+            &(std::fs::read_to_string(&self.config)? + &field),
+        )
+    }
+
     /// Sends the first config to a machine that booted from a raw disk image.
     pub fn convert(&self, machine: &Machine) -> anyhow::Result<()> {
         self.run(machine, &["apply-config", "-f", &self.config_path()])?;
@@ -185,4 +209,22 @@ pub fn write_marker(machine: &mut Machine, text: &str) -> anyhow::Result<()> {
 pub fn assert_marker(machine: &mut Machine, text: &str) -> anyhow::Result<()> {
     let command = format!("grep -x {text} /var/marker && grep -x {text} /var/lib/etcd/marker");
     machine.sh(&command, 60).map(drop)
+}
+
+/// Returns a line of a private key in the config.
+pub fn config_key_line(config: &Path) -> anyhow::Result<String> {
+    let text = std::fs::read_to_string(config)?;
+    let mut lines = text
+        .lines()
+        .skip_while(|line| !line.contains("PRIVATE KEY"));
+    let line = lines.nth(2).context("the config has no private key")?;
+    Ok(line.trim().to_owned())
+}
+
+/// Whether the allocated blocks of a qcow2 file contain the text.
+pub fn disk_contains(disk: &Path, text: &str) -> anyhow::Result<bool> {
+    let args = ["-qaF", "--", text, &disk.display().to_string()];
+    let result = crate::run(Path::new("grep"), &args, &[], 300)?;
+    ensure!(result.code < 2, "{}", result.stderr);
+    Ok(result.code == 0)
 }
