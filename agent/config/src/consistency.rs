@@ -25,6 +25,10 @@ pub fn mismatched_cluster_settings(
             both.map(|c| join_or_none(&c.virtual_ips().collect::<Vec<_>>())),
         ),
         (
+            "cluster.revokedClients",
+            both.map(|c| join_or_none(c.revoked_clients())),
+        ),
+        (
             "cluster.networking.podSubnet",
             both.map(|c| join_or_none(c.pod_subnets())),
         ),

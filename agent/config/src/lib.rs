@@ -75,8 +75,8 @@ pub use types::{
     EMBEDDED_CONTAINER_IMAGE_NAME, Endpoint, EtcdBackupSettings, EtcdRunAs, FirewallSettings,
     HardwareSettings, HashPolicy, HostVolume, Hostname, IngressRule, Interface, InterfaceSelector,
     KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate, NetworkAddon, NetworkSettings,
-    OutgoingProxy, PathType, ProxyMode, RegistryMirror, RegistryTlsSettings, Role, Route,
-    RoutingRule, RunningComponentVersions, S3BackupStore, SubjectAltName, SyslogSettings, Taint,
-    TaintEffect, Transport, VirtualIp, VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
+    OutgoingProxy, PathType, ProxyMode, RegistryMirror, RegistryTlsSettings, RevokedClient, Role,
+    Route, RoutingRule, RunningComponentVersions, S3BackupStore, SubjectAltName, SyslogSettings,
+    Taint, TaintEffect, Transport, VirtualIp, VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
 };
 pub use warnings::{etcd_member_count_warning, warnings};

@@ -9,9 +9,10 @@ use ipnet::IpNet;
 
 use crate::types::{
     Cidr, ComponentImageSource, ComponentSettings, ContainerdSettings, DataVolume, DiskSelector,
-    Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname, KubeProxySettings,
-    KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings, OutgoingProxy, Role,
-    RunningComponentVersions, SubjectAltName, SyslogSettings, VirtualIp,
+    DiskUnlockMethod, Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname,
+    KubeProxySettings, KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings,
+    OutgoingProxy, RevokedClient, Role, RunningComponentVersions, SubjectAltName, SyslogSettings,
+    VirtualIp,
 };
 
 /// The validated desired state of one machine. Only [`crate::parse_and_validate`] creates it.
@@ -21,7 +22,7 @@ pub struct MachineConfig {
     pub(crate) hostname: Hostname,
     pub(crate) install_disk: DiskSelector,
     pub(crate) install_mirror: Option<DiskSelector>,
-    pub(crate) disk_unlock: Option<crate::types::DiskUnlockMethod>,
+    pub(crate) disk_unlock: Option<DiskUnlockMethod>,
     pub(crate) volumes: Vec<DataVolume>,
     pub(crate) network: NetworkSettings,
     pub(crate) node_ip_subnets: Vec<Cidr>,
@@ -41,6 +42,7 @@ pub struct MachineConfig {
     pub(crate) control_plane_endpoint: Endpoint,
     pub(crate) control_planes: Vec<IpAddr>,
     pub(crate) virtual_ip: Option<VirtualIp>,
+    pub(crate) revoked_clients: Vec<RevokedClient>,
     pub(crate) node_load_balancer: bool,
     pub(crate) start_timeout: Duration,
     pub(crate) kubernetes_version: KubernetesVersion,
@@ -88,6 +90,12 @@ impl MachineConfig {
     #[must_use]
     pub fn mirror_disk_selector(&self) -> Option<&DiskSelector> {
         self.install_mirror.as_ref()
+    }
+
+    /// The client certificates that the machine API refuses.
+    #[must_use]
+    pub fn revoked_clients(&self) -> &[RevokedClient] {
+        &self.revoked_clients
     }
 
     /// Whether the config has `machine.encryption`.

@@ -167,6 +167,32 @@ pub fn check_recovery_key_change<'a>(
     Err(conflict("diskRecoveryKey", message, hint))
 }
 
+/// Refuses a config rollback that would give a revoked client its access back. An operator who rolls
+/// back an unrelated change would not notice that.
+pub fn check_revocations_are_kept(
+    active: &MachineConfig,
+    earlier: &MachineConfig,
+) -> Result<(), ConfigConflict> {
+    let is_kept = |revoked| {
+        earlier
+            .revoked_clients()
+            .iter()
+            .any(|entry| entry.includes(revoked))
+    };
+    match active
+        .revoked_clients()
+        .iter()
+        .find(|revoked| !is_kept(revoked))
+    {
+        None => Ok(()),
+        Some(revoked) => Err(conflict(
+            "cluster.revokedClients",
+            format!("the rollback would accept the revoked client certificates of {revoked} again"),
+            "print the earlier generation with machinectl config get, add the revocation to it, and apply it",
+        )),
+    }
+}
+
 /// Refuses an etcd downgrade, because etcd cannot open data written by a newer version. Also
 /// refuses an upgrade in try mode, because its rollback would be a downgrade.
 pub fn check_no_etcd_downgrade(

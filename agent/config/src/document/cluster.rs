@@ -43,6 +43,9 @@ pub(crate) struct ClusterSection {
         KubernetesVersion::accepted_range_text()
     ))]
     pub(crate) kubernetes_version: String,
+    /// Client certificates that the machine API refuses, although the machine CA has issued them. Must be the same on all machines.
+    #[serde(default)]
+    pub(crate) revoked_clients: Vec<RevokedClientSection>,
     /// The cluster's address ranges and domain.
     #[serde(default)]
     pub(crate) networking: NetworkingSection,
@@ -313,4 +316,16 @@ pub(crate) enum NetworkAddonKind {
 
 fn embedded() -> String {
     "embedded".to_owned()
+}
+
+/// The revoked machine API client certificates of one user. A plain string sets `user`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[schemars(rename = "RevokedClient", extend("x-text" = "user"))]
+pub(crate) struct RevokedClientSection {
+    /// The user name in the certificates, exactly as the audit log and `machinectl context show` print it.
+    pub(crate) user: String,
+    /// Revokes only the certificates that were issued before this time, for example `2026-03-01T12:00:00Z`, so that the user can get a new
+    /// one. By default, all of the user's certificates are revoked.
+    pub(crate) issued_before: Option<String>,
 }

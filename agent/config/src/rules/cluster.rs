@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::{backup, components, duration, etcd, manifests, proxy, runtime, subnets, virtual_ip};
+use super::{
+    backup, components, duration, etcd, manifests, proxy, revoked_clients, runtime, subnets,
+    virtual_ip,
+};
 use crate::document::{ClusterSection, NetworkAddonKind};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::types::{
     Arg, ComponentImageSource, ComponentSettings, Endpoint, EtcdBackupSettings, EtcdRunAs,
-    KubeProxySettings, KubernetesVersion, NetworkAddon, VirtualIp, check_dns_label,
+    KubeProxySettings, KubernetesVersion, NetworkAddon, RevokedClient, VirtualIp, check_dns_label,
 };
 
 /// The validated `cluster` section. Invalid values are `None` or omitted.
@@ -22,6 +25,7 @@ pub(super) struct ValidatedCluster {
     pub(super) endpoint: Option<Endpoint>,
     pub(super) control_planes: Vec<IpAddr>,
     pub(super) virtual_ip: Option<VirtualIp>,
+    pub(super) revoked_clients: Vec<RevokedClient>,
     pub(super) node_load_balancer: bool,
     pub(super) start_timeout: Duration,
     pub(super) pod_subnets: Vec<IpNet>,
@@ -130,6 +134,11 @@ pub(super) fn validate(
     }
     manifests::validate(&section.extra_manifests, &at.key("extraManifests"), report);
     ValidatedCluster {
+        revoked_clients: revoked_clients::validate(
+            section.revoked_clients,
+            &at.key("revokedClients"),
+            report,
+        ),
         name: section.name,
         id: section.id,
         endpoint,

@@ -33,6 +33,7 @@ mod network;
 mod newer_flag_tables;
 mod proxy;
 mod proxy_values;
+mod revoked_clients;
 mod runtime;
 mod secrets;
 mod sections;
@@ -238,6 +239,7 @@ pub(crate) fn validate_machine_config(
         control_plane_endpoint: cluster.endpoint?,
         control_planes: cluster.control_planes,
         virtual_ip: cluster.virtual_ip,
+        revoked_clients: cluster.revoked_clients,
         node_load_balancer: cluster.node_load_balancer,
         start_timeout: cluster.start_timeout,
         kubernetes_version: version?,

@@ -15,6 +15,7 @@ mod kubelet;
 mod link;
 mod network;
 mod proxy;
+mod revoked_client;
 mod role;
 mod runtime;
 mod san;
@@ -40,6 +41,7 @@ pub use link::{Bond, BondMode, HashPolicy, LacpRate, VirtualLink};
 pub use network::is_link_local;
 pub use network::{Cidr, Interface, InterfaceSelector, NetworkSettings, Route, RoutingRule};
 pub use proxy::{KubeProxySettings, ProxyMode};
+pub use revoked_client::RevokedClient;
 pub use role::Role;
 pub use runtime::{
     ComponentImageSource, ContainerdSettings, EMBEDDED_CONTAINER_IMAGE_NAME, OutgoingProxy,

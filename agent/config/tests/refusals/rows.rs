@@ -85,6 +85,7 @@ pub const ROWS: &[Row] = &[
             "cluster.id",
             "cluster.controlPlaneEndpoint",
             "cluster.controlPlanes",
+            "cluster.revokedClients",
             "cluster.allowSchedulingOnControlPlanes",
             "cluster.apiServer.certSANs",
             "cluster.apiServer.timeoutForControlPlane",

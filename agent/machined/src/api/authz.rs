@@ -12,6 +12,7 @@ use tower::{Layer, Service};
 use super::audit::{AuditLog, AuditRecord};
 use super::metrics;
 use super::peer::Peer;
+use super::revocation::ClientRevocations;
 
 /// The API role that a client certificate's organization grants. Each role includes the permissions
 /// of the roles before it.
@@ -170,6 +171,8 @@ pub type AuthzRule = fn(Option<&Peer>, &str) -> Result<(), Status>;
 pub struct AuthzLayer {
     /// The function that allows or denies each call.
     pub rule: AuthzRule,
+    /// The client certificates that may make no call.
+    pub revocations: ClientRevocations,
     /// The log that records denied calls.
     pub audit: AuditLog,
 }
@@ -209,7 +212,8 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let peer = request.extensions().get::<Peer>();
         let path = request.uri().path();
-        let Err(refusal) = (self.layer.rule)(peer, path) else {
+        let allowed = self.layer.revocations.check(peer);
+        let Err(refusal) = allowed.and_then(|()| (self.layer.rule)(peer, path)) else {
             return Box::pin(self.inner.call(request));
         };
         let method = path.rsplit('/').next().unwrap_or(path);

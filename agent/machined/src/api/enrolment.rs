@@ -30,6 +30,7 @@ use super::audit::{AuditLog, AuditRecord};
 use super::authz::{AuthzLayer, CallerRole};
 use super::limited::MessageSizeLimitRouter;
 use super::peer::Peer;
+use super::revocation::ClientRevocations;
 use super::tls::{ServerCredentials, ServerTls};
 use super::{ApiServeError, convert, document, peer_of, run_to_completion, server};
 use crate::status::StatusBoard;
@@ -84,6 +85,7 @@ pub async fn serve_enrolment(
     };
     let authz = AuthzLayer {
         rule,
+        revocations: ClientRevocations::default(),
         audit: audit.clone(),
     };
     let tls = Arc::new(ServerTls::new(&credentials, board)?);

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use super::peer::{Peer, PeerIdentity, TLS_EXPORTER_LABEL, TLS_EXPORTER_LENGTH};
+use super::revocation::ClientRevocations;
 use super::tls::ServerTls;
 
 /// Timeout for a TLS handshake. An emulated guest needs about a second.
@@ -49,6 +50,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) async fn accept_connections(
     listener: Arc<TcpListener>,
     tls: Arc<ServerTls>,
+    revocations: ClientRevocations,
     ready: mpsc::Sender<io::Result<ClientConnection>>,
     stop: CancellationToken,
     kill: CancellationToken,
@@ -74,7 +76,7 @@ pub(super) async fn accept_connections(
             continue;
         };
         let acceptor = TlsAcceptor::from(tls.current_config());
-        let (ready, kill) = (ready.clone(), kill.clone());
+        let (ready, kill, revocations) = (ready.clone(), kill.clone(), revocations.clone());
         tokio::spawn(async move {
             let result = tokio::select! {
                 () = kill.cancelled() => return,
@@ -90,7 +92,13 @@ pub(super) async fn accept_connections(
                     // If the receiver is gone, the server is stopping and the connection is
                     // dropped.
                     let _ = ready
-                        .send(Ok(ClientConnection::new(stream, peer, slot, kill)))
+                        .send(Ok(ClientConnection::new(
+                            stream,
+                            peer,
+                            slot,
+                            revocations,
+                            kill,
+                        )))
                         .await;
                 }
                 Ok(Err(error)) => tracing::debug!("TLS handshake with {remote} failed: {error}"),
@@ -146,15 +154,18 @@ impl ClientConnection {
         stream: TlsStream<TcpStream>,
         peer: Peer,
         slot: ConnectionSlot,
+        revocations: ClientRevocations,
         kill: CancellationToken,
     ) -> Self {
         let (watched, not_after) = (peer.clone(), peer.identity().map(|one| one.not_after));
         let evicted = slot.evicted.clone();
+        let revoked = revocations.wait_until_revoked(peer.clone());
         let end = Box::pin(async move {
             tokio::select! {
                 () = kill.cancelled_owned() => "the connection was closed because the machine API server stopped",
                 () = authentication_timed_out(watched) => "the machine API connection was closed because the client did not authenticate in time",
                 () = certificate_expired(not_after) => "the machine API connection was closed because the client's certificate has expired",
+                () = revoked => "the machine API connection was closed because the client's certificate has been revoked",
                 () = evicted.cancelled_owned() => "the machine API connection was closed to free a connection slot for other clients",
             }
         });

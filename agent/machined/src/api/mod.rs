@@ -23,6 +23,7 @@ mod machine;
 mod metrics;
 pub mod peer;
 mod raid;
+mod revocation;
 mod rollout;
 mod server;
 pub mod tls;
@@ -112,6 +113,7 @@ pub async fn serve(
 ) -> Result<(), ApiServeError> {
     let guard = authz::AuthzLayer {
         rule: authz::authorize_method_call,
+        revocations: revocation::ClientRevocations::from_active_config(Arc::clone(&context.ledger)),
         audit: context.audit.clone(),
     };
     let routes = machine::build_routes(context, &stop).await;

@@ -30,6 +30,8 @@ pub struct PeerIdentity {
     pub role: Option<CallerRole>,
     /// The certificate's subject alternative names, if the client is a machine of the cluster.
     pub machine: Option<MachineSubjectAltNames>,
+    /// When the certificate became valid, in Unix seconds.
+    pub not_before: i64,
     /// When the certificate expires, in Unix seconds.
     pub not_after: i64,
 }
@@ -58,6 +60,7 @@ impl PeerIdentity {
                 dns: facts.dns,
                 ips: facts.ips,
             }),
+            not_before: facts.not_before,
             not_after: facts.not_after,
             name: Some(name).filter(|name| !name.is_empty())?,
         })

@@ -58,7 +58,14 @@ pub(super) async fn run(
     // Close all connections when this function returns or its future is dropped.
     let _end = kill.clone().drop_guard();
     let (ready, connections) = mpsc::channel(1);
-    let accepting = listen::accept_connections(listener, server_tls, ready, stop.clone(), kill);
+    let accepting = listen::accept_connections(
+        listener,
+        server_tls,
+        guard.revocations.clone(),
+        ready,
+        stop.clone(),
+        kill,
+    );
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE.0))
         .http2_keepalive_timeout(Some(KEEPALIVE.1))

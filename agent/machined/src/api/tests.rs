@@ -4,6 +4,7 @@ mod limits;
 mod minors;
 mod power;
 mod raid;
+mod revocation;
 mod upgrade;
 
 use std::time::{Duration, SystemTime};
