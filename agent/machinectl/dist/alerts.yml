@@ -50,6 +50,13 @@ groups:
     annotations:
       summary: "Certificate {{ $labels.certificate }} on {{ $labels.machine }} expires in {{ $value | humanizeDuration }} and has not been renewed."
       runbook: "Run machinectl status -n {{ $labels.machine }} to see why the certs stage is waiting."
+  - alert: MachineCAExpires
+    expr: min by (ca) (machined_ca_expiry_seconds - time() < 180 * 86400)
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "The cluster's {{ $labels.ca }} expires in {{ $value | humanizeDuration }}."
+      runbook: "A CA is not renewed automatically. Renew its certificate with the same key and apply it to every machine, or move to a new cluster."
   - alert: MachineRestartsPrograms
     expr: increase(machined_unit_restarts_total[1h]) > 5 or increase(machined_static_pod_restarts_total[1h]) > 5
     labels: {severity: warning}

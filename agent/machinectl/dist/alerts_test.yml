@@ -93,6 +93,19 @@ tests:
         runbook: "Run machinectl status -n cp1 to see why the certs stage is waiting."
 - interval: 1m
   input_series:
+  - {series: 'machined_ca_expiry_seconds{machine="cp1",ca="kubernetesCA"}', values: '8643660x80'}
+  - {series: 'machined_ca_expiry_seconds{machine="w1",ca="kubernetesCA"}', values: '8643660x80'}
+  - {series: 'machined_ca_expiry_seconds{machine="cp1",ca="etcdCA"}', values: '20000000x80'}
+  alert_rule_test:
+  - eval_time: 61m
+    alertname: MachineCAExpires
+    exp_alerts:
+    - exp_labels: {severity: warning, ca: kubernetesCA}
+      exp_annotations:
+        summary: "The cluster's kubernetesCA expires in 100d 0h 0m 0s."
+        runbook: "A CA is not renewed automatically. Renew its certificate with the same key and apply it to every machine, or move to a new cluster."
+- interval: 1m
+  input_series:
   - {series: 'machined_unit_restarts_total{machine="cp1",unit="kubelet.service"}', values: '0+1x30'}
   - {series: 'machined_static_pod_restarts_total{machine="cp1",pod="etcd"}', values: '0x30'}
   alert_rule_test:

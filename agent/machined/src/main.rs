@@ -7,6 +7,7 @@
 //! starting the next reconcile pass.
 
 mod api;
+mod ca_expiry;
 mod clock;
 mod command;
 mod daemon;

@@ -14,6 +14,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
+use crate::ca_expiry::CaExpiry;
 use crate::status::StatusBoard;
 
 /// The HTTP content type of the metrics: OpenMetrics text.
@@ -63,6 +64,7 @@ pub fn render(
     board: &StatusBoard,
     pressure: &[ResourcePressure],
     mirror: Option<&MirrorStatus>,
+    cas: &[CaExpiry],
 ) -> String {
     let mut all = status_metrics(board);
     all.extend(observation_metrics(board));
@@ -74,6 +76,7 @@ pub fn render(
     );
     all.extend(pressure_metrics(pressure));
     all.extend(mirror.into_iter().flat_map(raid_metrics));
+    all.push(ca_expiry_metric(cas));
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(all)));
     let mut text = String::new();
@@ -340,6 +343,20 @@ fn rollout_metrics(rollout: &Rollout) -> [Metric; 2] {
     ]
 }
 
+fn ca_expiry_metric(cas: &[CaExpiry]) -> Metric {
+    let sample = |ca: &CaExpiry| {
+        (
+            vec![("ca", ca.name.to_owned())],
+            seconds(ca.not_after.saturating_mul(1000)),
+        )
+    };
+    gauge(
+        "machined_ca_expiry_seconds",
+        "Unix time at which a CA expires.",
+        cas.iter().map(sample).collect(),
+    )
+}
+
 fn raid_metrics(mirror: &MirrorStatus) -> [Metric; 2] {
     let (mut in_sync, mut progress) = (Vec::new(), Vec::new());
     for array in &mirror.arrays {
@@ -416,7 +433,7 @@ mod tests {
             waiting: 2.5,
             stalled: 1.0,
         };
-        let text = render(&board, &[waited], None);
+        let text = render(&board, &[waited], None, &[]);
         let line = text
             .lines()
             .find(|line| line.starts_with("machined_condition_since_seconds{"));
@@ -442,11 +459,11 @@ mod tests {
     #[test]
     fn rollout_state_and_machine_counts_are_exported() {
         let board = StatusBoard::default();
-        assert!(!render(&board, &[], None).contains("machined_rollout"));
+        assert!(!render(&board, &[], None, &[]).contains("machined_rollout"));
         board.set_rollout(
             Rollout::from_json(include_str!("../../plan/src/rollout/tests/format-1.json")).ok(),
         );
-        let text = render(&board, &[], None);
+        let text = render(&board, &[], None, &[]);
         assert!(
             text.contains("machined_rollout{version=\"1.2.0\",state=\"stopped\"} 1"),
             "{text}"
@@ -476,14 +493,27 @@ mod tests {
             disks: Vec::new(),
         };
         let board = StatusBoard::default();
-        let text = render(&board, &[], Some(&mirror));
+        let text = render(&board, &[], Some(&mirror), &[]);
         for line in [
             "machined_raid_disks_in_sync{array=\"state\"} 1",
             "machined_raid_sync_ratio{array=\"state\"} 0.25",
         ] {
             assert!(text.contains(line), "{text}");
         }
-        assert!(!render(&board, &[], None).contains("machined_raid"));
+        assert!(!render(&board, &[], None, &[]).contains("machined_raid"));
+    }
+
+    #[test]
+    fn each_ca_has_an_expiry_metric() {
+        let ca = CaExpiry {
+            name: "etcdCA",
+            not_after: 2_000_000_000,
+        };
+        let text = render(&StatusBoard::default(), &[], None, &[ca]);
+        assert!(
+            text.contains("machined_ca_expiry_seconds{ca=\"etcdCA\"} 2000000000"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -23,6 +23,7 @@ use machine_plan::stable_text::with_next_step;
 use machine_plan::stages::{Stage, only_updates_ledger, plan_all_stages};
 use machine_plan::verdict::{ReconcilePlan, Verdict};
 
+use crate::ca_expiry::ca_expiry_conditions;
 use crate::fallback::{CrashingSettingsFallback, FallbackComponents};
 use crate::minors::MinorVersionTracker;
 use crate::status::{MachineStatus, ReconcilePass, StageStatus, StageVerdict, StatusBoard};
@@ -211,6 +212,7 @@ impl Reconciler {
             entry.bundle.config.data_volumes(),
         ));
         conditions.extend(mirror::degraded_condition());
+        conditions.extend(ca_expiry_conditions(&entry.bundle, unix_seconds()));
         conditions.extend(encryption::encryption_conditions());
         conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         self.watch

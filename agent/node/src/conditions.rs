@@ -22,6 +22,8 @@ pub enum ConditionKind {
     StateUnwritable,
     /// The system clock shows a time that cannot be correct.
     ClockWrong,
+    /// One of the cluster's CAs has expired or expires soon.
+    CaExpiring,
     /// A systemd unit exits repeatedly.
     UnitCrashLoop,
     /// A static pod's container exits repeatedly.
@@ -78,12 +80,13 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
         Self::StateUnwritable,
         Self::ClockWrong,
+        Self::CaExpiring,
         Self::UnitCrashLoop,
         Self::PodCrashLoop,
         Self::PortInUse,
@@ -120,6 +123,7 @@ impl ConditionKind {
             Self::StateUnreadable => "state-unreadable",
             Self::StateUnwritable => "state-unwritable",
             Self::ClockWrong => "clock-wrong",
+            Self::CaExpiring => "ca-expiring",
             Self::UnitCrashLoop => "unit-crash-loop",
             Self::PodCrashLoop => "pod-crash-loop",
             Self::PortInUse => "port-in-use",
@@ -166,6 +170,9 @@ impl ConditionKind {
             }
             Self::ClockWrong => {
                 "set the hardware clock, or configure time servers in machine.network.timeServers"
+            }
+            Self::CaExpiring => {
+                "before that date, renew the CA's certificate with the same key and apply it to every machine, or move to a new cluster"
             }
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
             Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts the pod",

@@ -10,8 +10,10 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use machine_node::etcd;
 use machine_node::host::pressure;
+use machine_node::ledger::Ledger;
 use machine_node::storage::mirror::observe_mirror;
 
+use crate::ca_expiry::list_ca_expiries;
 use crate::metrics::{self, OPENMETRICS_CONTENT_TYPE};
 use crate::status::StatusBoard;
 
@@ -28,14 +30,18 @@ pub(super) fn is_metrics_path(path: &str) -> bool {
 }
 
 /// Returns the HTTP routes for `/metrics` and `/metrics/etcd`.
-pub(super) fn routes(board: Arc<StatusBoard>) -> Router {
+pub(super) fn routes(board: Arc<StatusBoard>, ledger: Arc<Ledger>) -> Router {
     let machine = async move || {
+        let cas = ledger
+            .active_config()
+            .map(|active| list_ca_expiries(&active.bundle));
         (
             [(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)],
             metrics::render(
                 &board,
                 &pressure::read_pressure(),
                 observe_mirror().as_ref(),
+                &cas.unwrap_or_default(),
             ),
         )
     };

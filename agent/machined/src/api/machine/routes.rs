@@ -39,7 +39,7 @@ const SIGNING_RATE: RateLimit = RateLimit {
 /// reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
-    let metrics = metrics::routes(Arc::clone(&parts.board));
+    let metrics = metrics::routes(Arc::clone(&parts.board), Arc::clone(&parts.ledger));
     let is_admin_call =
         |path: &str| required_access(path) == RequiredAccess::Role(CallerRole::Admin);
     let rollouts = RolloutServiceServer::new(RolloutApi(parts.clone()));
