@@ -281,9 +281,9 @@ pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
     })
 }
 
-/// Whether `new` is valid, and differs from the valid `old` only by this change to its secrets. Both
-/// are a secrets file or a config with its secrets.
-pub fn is_only_change(
+/// Whether `new` equals `old` after `change` has been applied to the secrets in `old`. Returns `false` if
+/// either text is invalid. Each text is a secrets file, or a config with its secrets.
+pub fn differs_only_by_secrets_change(
     old: &Secret,
     new: &Secret,
     change: impl FnOnce(&mut ClusterSecrets),

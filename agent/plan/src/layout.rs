@@ -98,7 +98,10 @@ pub struct PartitionExtent {
 ///
 /// The last 1 % of the disk stays unused, because a replacement of the same nominal size may be
 /// slightly smaller.
-pub fn mirrored_volume_extents(slots_end: u64, disk_bytes: u64) -> Option<[PartitionExtent; 2]> {
+pub fn mirrored_etcd_and_state_extents(
+    slots_end: u64,
+    disk_bytes: u64,
+) -> Option<[PartitionExtent; 2]> {
     let start = slots_end.next_multiple_of(MIB);
     let free = (disk_bytes - disk_bytes / 100).checked_sub(start)? / MIB * MIB;
     let share = free / (STATE_BYTES_PER_ETCD_BYTE + 1) / MIB * MIB;
@@ -128,14 +131,14 @@ mod tests {
             (120_034_123_776, 9),
             (3_840_755_982_336, 16),
         ] {
-            let [etcd, state] = mirrored_volume_extents(SLOTS_END, disk).unwrap();
+            let [etcd, state] = mirrored_etcd_and_state_extents(SLOTS_END, disk).unwrap();
             assert_eq!((etcd.start, etcd.size / GIB), (SLOTS_END, etcd_gib));
             assert_eq!(state.start, etcd.start + etcd.size);
             let unused = disk - (state.start + state.size);
             assert!((disk / 100..disk / 100 + MIB).contains(&unused), "{disk}");
         }
         for disk in [0, SLOTS_END, 10_000_000_000] {
-            assert_eq!(mirrored_volume_extents(SLOTS_END, disk), None);
+            assert_eq!(mirrored_etcd_and_state_extents(SLOTS_END, disk), None);
         }
     }
 

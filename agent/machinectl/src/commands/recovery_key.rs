@@ -14,7 +14,7 @@ use machine_pki::{Secret, random_encryption_key};
 use super::generate::checks;
 use crate::args::RecoveryKeyArgs;
 use crate::command;
-use crate::documents::{self, is_only_change};
+use crate::documents::{self, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 
@@ -163,7 +163,7 @@ fn edit_outdated_configs<'a>(
 fn text_with_fields(path: &Path, fields: DiskRecoverySecrets) -> Result<Secret, Failure> {
     let old = Secret::new(files::read_text(path)?);
     let new = replace_disk_recovery_in_yaml(&old, &fields);
-    if is_only_change(&old, &new, |secrets| secrets.disk_recovery = fields) {
+    if differs_only_by_secrets_change(&old, &new, |secrets| secrets.disk_recovery = fields) {
         return Ok(new);
     }
     let message = format!(

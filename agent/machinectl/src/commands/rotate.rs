@@ -12,7 +12,7 @@ use machine_pki::Secret;
 use super::generate::checks;
 use crate::args::{RotateCommand, RotateEncryptionKeyArgs};
 use crate::command;
-use crate::documents::{self, is_only_change};
+use crate::documents::{self, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 
@@ -238,7 +238,7 @@ fn write_keys<'a>(
 fn text_with_keys(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     let text = Secret::new(files::read_text(path)?);
     let new = replace_encryption_keys_in_yaml(&text, keys);
-    if !is_only_change(&text, &new, |secrets| secrets.encryption = keys.clone()) {
+    if !differs_only_by_secrets_change(&text, &new, |secrets| secrets.encryption = keys.clone()) {
         return Err(Failure::refused(format!(
             "cannot edit {}: its encryption keys are not on separate lines",
             path.display()

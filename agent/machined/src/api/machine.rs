@@ -280,7 +280,7 @@ impl MachineService for MachineHandler {
     ) -> RpcResult<v1::SignCertificateResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
         let request = request.into_inner();
-        run_to_completion(async move { this.handle_sign_certificate(peer, request).await }).await
+        run_to_completion(async move { this.sign_other_machines_csr(peer, request).await }).await
     }
 
     async fn etcd_members(

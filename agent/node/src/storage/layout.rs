@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 use machine_config::MachineRecoveryKey;
 use machine_plan::disks::Disk;
-use machine_plan::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume, mirrored_volume_extents};
+use machine_plan::layout::{
+    ESP_NAME, PENDING_WIPE_NAME, SystemVolume, mirrored_etcd_and_state_extents,
+};
 use machine_plan::mirror::MirrorId;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
@@ -68,7 +70,7 @@ impl MirrorSpec {
         let existing = table::read_partitions(disk).await?.into_iter();
         let (old_volumes, mut entries): (Vec<_>, Vec<_>) = existing.partition(is_volume);
         let ends = entries.iter().map(|entry| entry.start + entry.size);
-        let extents = mirrored_volume_extents(ends.max().unwrap_or(0), self.disk_bytes)
+        let extents = mirrored_etcd_and_state_extents(ends.max().unwrap_or(0), self.disk_bytes)
             .context("cannot create the mirror: the smaller disk has no space for the etcd and state partitions")?;
         for (volume, extent) in SystemVolume::ALL.into_iter().zip(extents) {
             let old = old_volumes

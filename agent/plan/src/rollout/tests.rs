@@ -374,7 +374,7 @@ fn rollout_stops_if_an_upgraded_worker_stays_not_ready_and_does_not_resume_on_re
 }
 
 #[test]
-fn rollout_waits_for_gates_maintenance_window_and_down_control_plane() {
+fn rollout_waits_for_resource_gates_maintenance_window_and_down_control_plane() {
     let (gates, hours) = (
         vec!["volumes .a=b".parse().unwrap()],
         vec!["Wed 22:00-06:00".parse().unwrap()],

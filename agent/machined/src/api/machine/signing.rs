@@ -33,7 +33,7 @@ impl MachineHandler {
         Ok(Response::new(v1::KubeconfigResponse { kubeconfig }))
     }
 
-    pub(super) async fn handle_sign_certificate(
+    pub(super) async fn sign_other_machines_csr(
         &self,
         peer: Peer,
         request: v1::SignCertificateRequest,
