@@ -40,7 +40,7 @@ impl TestTpm {
             MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
         )
         .unwrap();
-        let root = Path::new("/mnt");
+        let root = Path::new("/dev/shm");
         mount("tmpfs", root, "tmpfs", MountFlags::empty(), None).unwrap();
         for dir in [
             "usr",
