@@ -15,10 +15,10 @@ const MAX_EXPOSURE: [(&str, f32); 35] = [
     // These units manage disks, devices and mounts.
     ("machined-cpu-drivers.service", 8.4),
     ("machined-devices.service", 8.4),
-    ("machined-disk-keys.service", 8.6),
+    ("machined-disk-keys.service", 8.4),
     ("machined-disk-setup.service", 8.4),
-    ("machined-disks.service", 8.5),
-    ("machined-unlock.service", 8.5),
+    ("machined-disks.service", 8.4),
+    ("machined-unlock.service", 8.4),
     ("machined-kernel-arguments.service", 8.7),
     ("machined-mirror.service", 8.5),
     ("machined-places.service", 9.5),
