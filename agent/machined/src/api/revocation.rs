@@ -8,8 +8,8 @@ use tonic::Status;
 
 use super::peer::Peer;
 
-/// How often an open connection is checked. A stream of logs or events makes no further call, so only
-/// closing the connection ends it.
+/// How often the client certificate of an open connection is checked against the revocation list.
+/// A log or event stream sends no further request, so the connection is closed to end the stream.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The source of the revoked clients. The default value, for a machine without a config, revokes nobody.

@@ -24,7 +24,7 @@ pub(crate) fn is_present() -> bool {
 
 /// Encrypts at most 1 MiB of text so that only this TPM can decrypt it, whatever the machine boots.
 pub(crate) async fn seal(text: &Secret) -> anyhow::Result<String> {
-    // Without the empty option, systemd binds the data to PCR 7.
+    // The PCR list is set to empty. By default, systemd binds the data to PCR 7.
     let arguments = [
         "encrypt",
         NAME_OPTION,

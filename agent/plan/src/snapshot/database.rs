@@ -42,7 +42,7 @@ pub struct EtcdKeyChange<'a> {
     pub value_prefix: &'a [u8],
 }
 
-/// How many leading bytes of each value a `EtcdKeyChange` includes.
+/// How many leading bytes of each value an `EtcdKeyChange` includes.
 const VALUE_PREFIX_LEN: usize = 64;
 
 struct Database<R> {

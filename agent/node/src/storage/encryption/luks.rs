@@ -366,7 +366,8 @@ impl LuksDevice {
                 removed.context("cannot remove the previous TPM's key")
             }
             KeySlotStep::EnrolTpm => {
-                // Without the empty options, systemd binds the key to PCR 7 or to a policy that it finds.
+                // The PCR options are set to empty. By default, systemd binds the key to PCR 7 or to a
+                // PCR policy installed on the machine.
                 let options = [
                     "--unlock-key-file=/dev/stdin",
                     "--tpm2-device=auto",

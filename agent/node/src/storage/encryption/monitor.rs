@@ -15,7 +15,7 @@ use super::{
 use crate::host::hardware_watchdog::TRIAL_DROP_IN;
 use crate::storage::disks::SEED_DEVICE;
 
-/// How often the inputs are read. They are all in memory.
+/// How often the encryption monitor polls. A poll reads only state that is held in memory.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The delay before a check that has found an error is repeated.
