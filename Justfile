@@ -73,7 +73,7 @@ unit: nextest
 
 # Tests the agent's adapters against real programs: systemd, etcd, kube-apiserver and kubectl.
 [group('parts of check')]
-adapters: nextest prometheus
+adapters: nextest prometheus secrets-tools
     image/programs.sh cargo nextest run {{ without_e2e }} --profile adapters
 
 # Tests real agents and control planes in network namespaces. Needs root.
@@ -343,6 +343,10 @@ conformance-suite-for $FILTER:
 [private]
 addons-for $FILTER:
     @if [ ! -e "qemu-tests/tests/$FILTER.rs" ] || [ "$FILTER" = long_addons ]; then image/peer/addons.sh; fi
+
+[private]
+secrets-tools:
+    @.ci/tool sops age >/dev/null
 
 [private]
 prometheus:

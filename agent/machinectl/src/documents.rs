@@ -9,7 +9,8 @@ use machine_config::{
 use machine_pki::Secret;
 
 use crate::failure::Failure;
-use crate::files;
+use crate::files::{self, problems_to_failure};
+use crate::secrets_file::{DecryptedFile, SecretsFile, SecretsKeyArgs};
 
 /// A validated machine config file: the YAML to send to the machine, and its parsed form.
 #[derive(Debug)]
@@ -167,8 +168,9 @@ pub fn parse_files(
     paths: &[PathBuf],
     secrets: Option<&Path>,
 ) -> Result<Vec<Result<ParsedFile, InvalidFile>>, Failure> {
+    let keys = SecretsKeyArgs::default();
     let secrets =
-        secrets.map(|path| files::read_up_to_config_limit(path).map(|bytes| (path, bytes)));
+        secrets.map(|path| DecryptedFile::read(path, &keys).map(|file| (path, file.bytes)));
     let secrets = secrets.transpose()?;
     let secrets = secrets
         .as_ref()
@@ -261,24 +263,10 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
     Err(refusal(problems_to_failure(path, &problems), problems))
 }
 
-/// Reads and validates a cluster secrets file.
+/// Reads and validates a cluster secrets file, which may be encrypted. The environment provides
+/// the key.
 pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
-    crate::context::warn_if_readable_by_others(path);
-    let hint = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
-    let bytes =
-        files::read_up_to_config_limit(path).map_err(|failure| failure.with_next_step(hint))?;
-    machine_config::parse_secrets_file(&bytes).map_err(|problems| {
-        match machine_config::parse_and_validate(&bytes) {
-            // A machine config holds at most the secrets that this one machine needs.
-            Ok(bundle) => Failure::refused(format!(
-                "{} is the config of machine {}, not a cluster secrets file",
-                path.display(),
-                bundle.config.hostname()
-            ))
-            .with_next_step(hint),
-            Err(_) => problems_to_failure(path, &locate_problems(&[(path, 0)], &problems)),
-        }
-    })
+    Ok(SecretsFile::read(path, &SecretsKeyArgs::default())?.secrets)
 }
 
 /// Whether `new` equals `old` after `change` has been applied to the secrets in `old`. Returns `false` if
@@ -351,17 +339,4 @@ fn locate_problems(
         (path.to_owned(), problem)
     });
     each.collect()
-}
-
-/// Builds a failure that lists one problem per line, as `file:line:column path: message (hint)`.
-fn problems_to_failure(path: &Path, problems: &[(PathBuf, ConfigValidationError)]) -> Failure {
-    let mut text = match problems.len() {
-        1 => format!("{}: 1 problem", path.display()),
-        count => format!("{}: {count} problems", path.display()),
-    };
-    for (path, problem) in problems {
-        let space = if problem.line == 0 { " " } else { "" };
-        text.push_str(&format!("\n  {}:{space}{problem}", path.display()));
-    }
-    Failure::refused(text)
 }

@@ -9,7 +9,7 @@ use age::{Decryptor, IdentityFile};
 use crate::failure::Failure;
 
 /// The first bytes of every `age` file.
-const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+pub(crate) const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
 /// Returns the file unchanged if it is not encrypted, or else an unnamed temporary file with the
 /// decrypted content.

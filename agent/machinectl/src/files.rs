@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use atomic_write_file::OpenOptions;
 use atomic_write_file::unix::OpenOptionsExt as _;
+use machine_config::ConfigValidationError;
 
 use crate::failure::Failure;
 
@@ -28,7 +29,8 @@ pub fn read_up_to_config_limit(path: &Path) -> Result<Vec<u8>, Failure> {
     read_limited(limit, path)
 }
 
-fn read_limited(limit: u64, path: &Path) -> Result<Vec<u8>, Failure> {
+/// Reads at most `limit` bytes of a file, or of standard input for `-`.
+pub(crate) fn read_limited(limit: u64, path: &Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let outcome = if path == Path::new("-") {
         std::io::stdin().lock().take(limit).read_to_end(&mut bytes)
@@ -343,6 +345,19 @@ pub fn describe_io_error(error: &std::io::Error) -> String {
                 .to_lowercase()
         }
     }
+}
+
+/// Builds a failure that lists one problem per line, as `file:line:column path: message (hint)`.
+pub fn problems_to_failure(path: &Path, problems: &[(PathBuf, ConfigValidationError)]) -> Failure {
+    let mut text = match problems.len() {
+        1 => format!("{}: 1 problem", path.display()),
+        count => format!("{}: {count} problems", path.display()),
+    };
+    for (path, problem) in problems {
+        let space = if problem.line == 0 { " " } else { "" };
+        text.push_str(&format!("\n  {}:{space}{problem}", path.display()));
+    }
+    Failure::refused(text)
 }
 
 #[cfg(test)]

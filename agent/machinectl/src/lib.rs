@@ -27,6 +27,7 @@ pub mod identity;
 pub mod kubeconfig;
 pub mod name;
 pub mod output;
+pub mod secrets_file;
 pub mod session;
 mod streams;
 pub mod target;

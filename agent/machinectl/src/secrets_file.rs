@@ -1,0 +1,196 @@
+//! Reads a cluster's secrets from a plain, SOPS or age file, or from standard input, and encrypts
+//! changed secrets in the same way. Decrypted text stays in memory.
+
+mod age_format;
+mod sops;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use clap::ValueHint;
+use machine_config::ClusterSecrets;
+use machine_pki::Secret;
+use zeroize::Zeroizing;
+
+use crate::failure::Failure;
+use crate::files;
+
+/// The environment variables that name an age identity file, in order of precedence.
+const IDENTITY_VARIABLES: [&str; 2] = ["MACHINECTL_IDENTITY", "SOPS_AGE_KEY_FILE"];
+
+/// The size limit for a stored file. Encryption makes a file at the config limit of 1 MiB larger.
+const MAX_STORED_BYTES: usize = 4 * 1024 * 1024;
+
+const SECRETS_FILE_HINT: &str = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
+
+/// The keys with which a command decrypts and encrypts a secrets file.
+#[derive(clap::Args, Debug, Clone, Default)]
+pub struct SecretsKeyArgs {
+    /// File with the age private key that decrypts the secrets. Defaults to $MACHINECTL_IDENTITY, or else $SOPS_AGE_KEY_FILE.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub identity: Option<PathBuf>,
+    /// Encrypt the changed secrets with age for this public key. Repeat the flag for each recipient.
+    #[arg(long = "recipient", value_name = "AGE_PUBLIC_KEY")]
+    pub recipients: Vec<String>,
+}
+
+impl SecretsKeyArgs {
+    /// Returns the identity file from the command line or the environment.
+    fn identity_file(&self) -> Option<PathBuf> {
+        let from_environment = IDENTITY_VARIABLES
+            .iter()
+            .filter_map(std::env::var_os)
+            .find(|value| !value.is_empty());
+        self.identity
+            .clone()
+            .or(from_environment.map(PathBuf::from))
+    }
+}
+
+/// How a file's text is stored.
+#[derive(Debug)]
+enum Storage {
+    Plain,
+    Sops(sops::SopsEnvelope),
+    Age(age_format::AgeEnvelope),
+}
+
+/// The content of a file that may have been encrypted with SOPS or age.
+pub struct DecryptedFile {
+    /// The clear text, converted to UTF-8 if the file had a byte order mark.
+    pub bytes: Zeroizing<Vec<u8>>,
+    storage: Storage,
+}
+
+impl DecryptedFile {
+    /// Reads a file, or standard input for `-`, and decrypts the content if it is encrypted.
+    pub fn read(path: &Path, keys: &SecretsKeyArgs) -> Result<Self, Failure> {
+        let stored = Zeroizing::new(files::read_limited(MAX_STORED_BYTES as u64 + 1, path)?);
+        if stored.len() > MAX_STORED_BYTES {
+            return Err(Failure::refused(format!(
+                "{} is too large: the limit is 1 MiB, or 4 MiB for an encrypted file",
+                path.display()
+            ))
+            .with_next_step("check that this is the right file"));
+        }
+        let (bytes, storage) = if age_format::is_age_file(&stored) {
+            let (bytes, envelope) = age_format::decrypt(path, &stored, keys)?;
+            (bytes, Storage::Age(envelope))
+        } else if let Some(envelope) = sops::SopsEnvelope::detect(&stored) {
+            let bytes = envelope.decrypt(path, &stored, keys)?;
+            (bytes, Storage::Sops(envelope))
+        } else {
+            (stored, Storage::Plain)
+        };
+        let bytes = Zeroizing::new(machine_config::decode_to_utf8(bytes.to_vec()));
+        Ok(Self { bytes, storage })
+    }
+
+    /// Whether the file is stored encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        !matches!(self.storage, Storage::Plain)
+    }
+}
+
+/// A cluster's validated secrets, with the way in which they are stored.
+#[derive(Debug)]
+pub struct SecretsFile {
+    /// The file's path, or `-` for standard input.
+    pub path: PathBuf,
+    /// The decrypted YAML.
+    pub text: Secret,
+    /// The parsed secrets.
+    pub secrets: ClusterSecrets,
+    storage: Storage,
+}
+
+impl SecretsFile {
+    /// Reads, decrypts and validates a secrets file. The content determines the format.
+    pub fn read(path: &Path, keys: &SecretsKeyArgs) -> Result<Self, Failure> {
+        let file = DecryptedFile::read(path, keys).map_err(|failure| match failure.next {
+            Some(_) => failure,
+            None => failure.with_next_step(SECRETS_FILE_HINT),
+        })?;
+        if !file.is_encrypted() {
+            crate::context::warn_if_readable_by_others(path);
+        }
+        let secrets = parse_secrets(path, &file.bytes)?;
+        Ok(Self {
+            path: path.to_owned(),
+            // The parser has checked that the text is UTF-8.
+            text: Secret::new(String::from_utf8_lossy(&file.bytes).into_owned()),
+            secrets,
+            storage: file.storage,
+        })
+    }
+
+    /// Whether the secrets came from standard input.
+    pub fn is_stdin(&self) -> bool {
+        self.path == Path::new("-")
+    }
+
+    /// Whether the secrets were encrypted with SOPS or age.
+    pub fn is_encrypted(&self) -> bool {
+        !matches!(self.storage, Storage::Plain)
+    }
+
+    /// Returns the bytes to store for new YAML text, encrypted in the same way and for the same
+    /// recipients as this file. `--recipient` sets the recipients of an age file, and selects age
+    /// for secrets from standard input. Secrets that arrived encrypted never leave as clear text.
+    pub fn encode_like(&self, text: &Secret, keys: &SecretsKeyArgs) -> Result<Vec<u8>, Failure> {
+        let (path, has_recipients) = (self.path.as_path(), !keys.recipients.is_empty());
+        match &self.storage {
+            Storage::Age(envelope) => envelope.encrypt(path, text, keys),
+            _ if has_recipients && self.is_stdin() => {
+                age_format::AgeEnvelope::armored().encrypt(path, text, keys)
+            }
+            _ if has_recipients => Err(Failure::usage(format!(
+                "--recipient applies only to an age file or standard input, and {} is neither",
+                path.display()
+            ))
+            .with_next_step("omit --recipient; a SOPS file keeps its recipients")),
+            Storage::Plain => Ok(text.expose().as_bytes().to_vec()),
+            Storage::Sops(envelope) => {
+                let stored = envelope.encrypt(path, text, keys)?;
+                // SOPS reformats YAML, so compare the parsed secrets instead of the text.
+                let decrypted = envelope.decrypt(path, &stored, keys)?;
+                if parse_secrets(path, &decrypted)?
+                    != parse_secrets(path, text.expose().as_bytes())?
+                {
+                    return Err(round_trip_failure(path));
+                }
+                Ok(stored)
+            }
+        }
+    }
+}
+
+fn parse_secrets(path: &Path, bytes: &[u8]) -> Result<ClusterSecrets, Failure> {
+    machine_config::parse_secrets_file(bytes).map_err(|problems| {
+        match machine_config::parse_and_validate(bytes) {
+            // A machine config holds at most the secrets that this one machine needs.
+            Ok(bundle) => Failure::refused(format!(
+                "{} is the config of machine {}, not a cluster secrets file",
+                path.display(),
+                bundle.config.hostname()
+            ))
+            .with_next_step(SECRETS_FILE_HINT),
+            Err(_) => {
+                let located: Vec<_> = problems
+                    .iter()
+                    .map(|problem| (path.to_owned(), problem.clone()))
+                    .collect();
+                files::problems_to_failure(path, &located)
+            }
+        }
+    })
+}
+
+fn round_trip_failure(path: &Path) -> Failure {
+    Failure::failed(format!(
+        "cannot encrypt the new secrets for {}: decrypting the result gave different secrets",
+        path.display()
+    ))
+    .with_next_step("the file is unchanged; please report this as a bug")
+}
