@@ -5,8 +5,10 @@
 
 mod config;
 mod encryption;
+mod fields;
 mod patch;
 mod recovery;
+mod rotation;
 mod secrets;
 
 use std::collections::BTreeSet;
@@ -21,6 +23,9 @@ use config::render_machine_config_yaml;
 pub use encryption::{KeyRotationStep, replace_encryption_keys_in_yaml};
 pub use patch::ConfigPatch;
 pub use recovery::{render_disk_recovery_yaml, replace_disk_recovery_in_yaml};
+pub use rotation::{
+    generate_successor_secrets, replace_signing_keys_in_yaml, with_signing_keys_of,
+};
 pub use secrets::{
     generate_secrets_with_external_etcd, generate_secrets_yaml, render_secrets_yaml,
 };
@@ -185,13 +190,18 @@ pub fn generate_node_documents(
     Ok(generated)
 }
 
-/// Derives the cluster ID from the public key of the machine CA.
+/// Derives the cluster ID from the public key of the cluster's first machine CA, so that a rotation
+/// does not change the ID.
 ///
 /// # Errors
 ///
 /// Fails if the machine CA's certificate cannot be parsed.
 pub fn cluster_id_from_machine_ca(secrets: &ClusterSecrets) -> Result<String, PkiError> {
-    let mut digest = inspect_certificate(&secrets.machine_ca.certificate)?.spki_sha256;
+    let ca = &secrets.machine_ca;
+    let mut digest = match ca.history.retired.first() {
+        Some(first) => first.clone(),
+        None => inspect_certificate(&ca.issuing_certificate)?.spki_sha256,
+    };
     digest.truncate(32);
     Ok(digest)
 }

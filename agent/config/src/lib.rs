@@ -36,6 +36,7 @@ mod schema;
 mod scrubber;
 mod secrets;
 mod seed_network;
+mod signing_keys;
 mod stream;
 mod structure;
 mod suggest;
@@ -69,6 +70,9 @@ pub use secrets::{
     ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
 };
 pub use seed_network::{is_cloud_init_network_config, parse_cloud_init_network_config};
+pub use signing_keys::{
+    KeyHistory, RotationScope, SecondTrustedKey, SigningKey, SigningKeyKind, SigningKeys,
+};
 pub use types::{
     Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentImageSource, ComponentKind,
     ComponentSettings, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,

@@ -6,6 +6,8 @@ use machine_pki::{
     CaKind, CertificateAuthority, RecoveryKey, Secret, recovery_secret_from_private_key,
 };
 
+use crate::signing_keys::{KeyHistory, SecondTrustedKey};
+
 /// The organization (`O=`) in a machine's own certificate. It is the same for all roles.
 pub const MACHINE_CERT_ORGANIZATION: &str = "machined:node";
 
@@ -117,11 +119,15 @@ pub struct RegistryCredentials {
 /// A CA certificate, with the private key if this machine is allowed to sign.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CaCertAndOptionalKey {
-    /// The CA certificate in PEM format.
-    pub certificate: String,
+    /// The certificate of the CA that signs, in PEM format. To verify certificates, use
+    /// [`Self::trust_bundle`].
+    pub issuing_certificate: String,
     /// The CA's private key in PEM format. Always present on machines that sign certificates, never
     /// on workers.
     pub key: Option<Secret>,
+    pub history: KeyHistory,
+    /// Set by the machine's ledger during a rotation, never by a document.
+    pub also_trusted: Option<SecondTrustedKey>,
 }
 
 /// The TLS credentials for connecting to an external etcd cluster.
@@ -150,8 +156,11 @@ pub struct WorkerCertAndKey {
 pub struct ServiceAccountKeyPair {
     /// The private key in PEM format. Always present on control planes.
     pub key: Option<Secret>,
-    /// The public key in PEM format.
+    /// The public half of `key`, in PEM format. To verify tokens, use [`Self::verification_keys`].
     pub public: String,
+    pub history: KeyHistory,
+    /// Set by the machine's ledger during a rotation, never by a document.
+    pub also_trusted: Option<SecondTrustedKey>,
 }
 
 impl ClusterSecrets {
@@ -171,7 +180,7 @@ impl ClusterSecrets {
     #[must_use]
     pub fn signing_ca(&self, kind: CaKind) -> Option<CertificateAuthority> {
         let pair = self.ca(kind)?;
-        CertificateAuthority::from_pem(kind, &pair.certificate, pair.key.as_ref()?).ok()
+        CertificateAuthority::from_pem(kind, &pair.issuing_certificate, pair.key.as_ref()?).ok()
     }
 
     /// Returns the secret from which the machines' recovery keys are derived. `self` must be the

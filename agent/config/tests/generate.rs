@@ -73,7 +73,8 @@ fn generated_configs_are_valid_and_workers_get_no_ca_keys() {
     );
     let machine_secrets = worker_bundle.secrets.unwrap();
     assert_eq!(machine_secrets.bootstrap_token, cluster.bootstrap_token);
-    let certificate = |ca: Option<&CaCertAndOptionalKey>| ca.map(|ca| ca.certificate.clone());
+    let certificate =
+        |ca: Option<&CaCertAndOptionalKey>| ca.map(|ca| ca.issuing_certificate.clone());
     assert_eq!(
         certificate(machine_secrets.kubernetes_ca.as_ref()),
         certificate(cluster.kubernetes_ca.as_ref())

@@ -56,7 +56,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "The cluster's {{ $labels.ca }} expires in {{ $value | humanizeDuration }}."
-      runbook: "A CA is not renewed automatically. Renew its certificate with the same key and apply it to every machine, or move to a new cluster."
+      runbook: "A CA is not renewed automatically. Replace it with machinectl rotate start and machinectl rotate finish."
   - alert: MachineRestartsPrograms
     expr: increase(machined_unit_restarts_total[1h]) > 5 or increase(machined_static_pod_restarts_total[1h]) > 5
     labels: {severity: warning}

@@ -103,7 +103,7 @@ tests:
     - exp_labels: {severity: warning, ca: kubernetesCA}
       exp_annotations:
         summary: "The cluster's kubernetesCA expires in 100d 0h 0m 0s."
-        runbook: "A CA is not renewed automatically. Renew its certificate with the same key and apply it to every machine, or move to a new cluster."
+        runbook: "A CA is not renewed automatically. Replace it with machinectl rotate start and machinectl rotate finish."
 - interval: 1m
   input_series:
   - {series: 'machined_unit_restarts_total{machine="cp1",unit="kubelet.service"}', values: '0+1x30'}

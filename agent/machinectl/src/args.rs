@@ -41,7 +41,10 @@ pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
 pub use raid::{RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
 pub use reset::{ResetArgs, WipeTarget};
 pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
-pub use rotate::{RecoveryKeyArgs, RotateCommand, RotateEncryptionKeyArgs};
+pub use rotate::{
+    RecoveryKeyArgs, RotateAdvanceArgs, RotateCommand, RotateEncryptionKeyArgs, RotateKeysArgs,
+    RotateStartArgs, RotationFileArgs,
+};
 pub use support::SupportBundleArgs;
 pub use token::{BootstrapTokenUsage, CreateTokenArgs, TokenCommand};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
@@ -153,7 +156,7 @@ pub enum Command {
     /// Convert a kubeadm or Talos config into a machine config.
     #[command(subcommand)]
     Import(ImportCommand),
-    /// Rotate a cluster's keys.
+    /// Rotate a cluster's CAs and keys.
     #[command(subcommand)]
     Rotate(RotateCommand),
     /// Print the key that unlocks a machine's encrypted disks if its TPM cannot.

@@ -25,6 +25,7 @@ mod render;
 mod reset;
 mod rollout;
 mod rotate;
+mod rotate_keys;
 mod services;
 mod status;
 mod support;
@@ -52,7 +53,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Images { documents, output } => {
             images::print_required_container_images(&documents, output)
         }
-        Command::Rotate(command) => rotate::run(&command),
+        Command::Rotate(command) => Box::pin(rotate::run(common, &command)).await,
         Command::RecoveryKey(args) => recovery_key::print_recovery_key(&args),
         Command::Validate { documents, output } => validate::run(&documents, output),
         Command::Render(args) => render::run(&args),

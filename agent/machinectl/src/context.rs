@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_pki::Secret;
+use machine_config::ClusterSecrets;
+use machine_pki::{Secret, certificate_fingerprint};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::failure::Failure;
@@ -234,6 +235,19 @@ impl Contexts {
             None => self.contexts.push(context),
         }
         Ok(())
+    }
+
+    /// Gives the named context the machine CA in `secrets`, if a rotation has replaced the context's
+    /// CA with that CA. The context then counts as the same cluster's, and needs a new certificate.
+    pub fn replace_retired_ca(&mut self, name: &str, secrets: &ClusterSecrets) {
+        let ca = &secrets.machine_ca;
+        for context in self.contexts.iter_mut().filter(|one| one.name == name) {
+            if certificate_fingerprint(&context.ca)
+                .is_some_and(|old| ca.history.retired.contains(&old))
+            {
+                context.ca.clone_from(&ca.issuing_certificate);
+            }
+        }
     }
 
     /// Sets the current context. Fails if no context has this name.

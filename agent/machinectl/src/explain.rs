@@ -205,7 +205,7 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
         | A::UnsupportedCertificate => Failure::not_permitted(format!(
             "{target}: the machine rejected your client certificate"
         ))
-        .with_next_step("check that --context is the right one for this machine: machinectl context list"),
+        .with_next_step("check that --context is the right one for this machine: machinectl context list; if the machine CA has been rotated, create the context again from the new secrets"),
         A::ProtocolVersion => Failure::unreachable(format!(
             "{target}: the server on that port does not support TLS 1.3"
         )),

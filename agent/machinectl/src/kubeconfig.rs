@@ -1,6 +1,8 @@
 //! Merges a kubeconfig fetched from a machine into an existing kubeconfig, as `kubectl config`
 //! would.
 
+use data_encoding::BASE64;
+use machine_pki::TrustBundle;
 use machined_proto::v1::KubeconfigResponse;
 use serde_json::{Map, Value, json};
 
@@ -181,7 +183,9 @@ fn refuse_other_cluster(
             entry(of, "clusters", cluster)
                 .map(|entry| entry["cluster"]["certificate-authority-data"].clone())
         };
-        if cluster(file, existing) != cluster(new, &context) {
+        let [old, fetched] =
+            [cluster(file, existing), cluster(new, &context)].map(Option::unwrap_or_default);
+        if !is_same_cluster(&old, &fetched, new) {
             return Err(name_conflict(name));
         }
     }
@@ -191,11 +195,26 @@ fn refuse_other_cluster(
             continue;
         };
         let ca = "certificate-authority-data";
-        if existing["cluster"][ca] != new_cluster["cluster"][ca] {
+        if !is_same_cluster(&existing["cluster"][ca], &new_cluster["cluster"][ca], new) {
             return Err(name_conflict(name));
         }
     }
     Ok(())
+}
+
+/// Whether two values of `certificate-authority-data` are from one cluster. After a CA rotation, the
+/// cross certificates behind the fetched client certificate lead to the old CA.
+fn is_same_cluster(old: &Value, fetched: &Value, kubeconfig: &Map<String, Value>) -> bool {
+    let decode = |data: &Value| {
+        let bytes = data
+            .as_str()
+            .and_then(|text| BASE64.decode(text.as_bytes()).ok());
+        String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
+    };
+    let old_cas = TrustBundle::from_pem([decode(old).as_str()]);
+    let is_known =
+        |user: &Value| old_cas.is_root_of_chain(&decode(&user["user"]["client-certificate-data"]));
+    old == fetched || entries(kubeconfig, "users").iter().any(is_known)
 }
 
 fn name_conflict(name: &str) -> Failure {

@@ -26,7 +26,7 @@ pub fn list_ca_expiries(bundle: &ConfigBundle) -> Vec<CaExpiry> {
     let Some(secrets) = &bundle.secrets else {
         return Vec::new();
     };
-    let own = |kind| secrets.ca(kind).map(|ca| &ca.certificate);
+    let own = |kind| secrets.ca(kind).map(|ca| &ca.issuing_certificate);
     let certificates = [
         ("machineCA", own(CaKind::Machine)),
         ("kubernetesCA", own(CaKind::Kubernetes)),

@@ -145,7 +145,7 @@ pub fn clock_advance_target(
 pub fn certificates_valid_from(secrets: &ClusterSecrets) -> Option<i64> {
     let identity = secrets.machine_identity.as_ref();
     let certificates = identity.map(|own| own.certificate.as_str()).into_iter();
-    latest_not_before(certificates.chain([secrets.machine_ca.certificate.as_str()]))
+    latest_not_before(certificates.chain([secrets.machine_ca.issuing_certificate.as_str()]))
 }
 
 /// Returns the latest `notBefore` of the PEM certificates, in Unix milliseconds.

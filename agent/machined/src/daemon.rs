@@ -72,6 +72,9 @@ pub async fn run() -> anyhow::Result<()> {
         return Ok(());
     };
     let ledger = Arc::new(ledger.with_running_image_versions(image::running_image_versions()));
+    if let Err(error) = ledger.repair_key_rotation_files() {
+        tracing::warn!("{}", machine_node::error::format_error_chain(&error));
+    }
     let mut clock_adjustment = advance_clock(&ledger, timesyncd_saved_time_ms());
     let audit = AuditLog::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
 

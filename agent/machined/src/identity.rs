@@ -10,14 +10,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use machine_config::{ClusterSecrets, Role, WorkerCertAndKey};
+use machine_config::{ClusterSecrets, Role, RotationScope, WorkerCertAndKey};
 use machine_node::kube::kubelet::{self, CertRequestFailureTracker};
+use machine_node::kube::kubelet_rotation;
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::network::interfaces;
 use machine_node::pki::{certs, signer};
 use machine_node::time::now_ms;
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec};
+use machine_plan::key_rotation::keys_in_use_digest;
 use machine_plan::observed::Probe;
 use machine_plan::render::machine_api_leaf_spec;
 use tokio::net::TcpStream;
@@ -56,7 +58,8 @@ pub struct ApiCertificateRenewer {
 #[derive(PartialEq)]
 struct CertificateInputs {
     request: LeafCertificateSpec,
-    ca_pem: String,
+    /// The digest of the machine CAs that the machine trusts and signs with.
+    keys_digest: String,
     /// The certificate and key that a worker received with its secrets.
     enrolled: Option<WorkerCertAndKey>,
 }
@@ -121,6 +124,9 @@ impl ApiCertificateRenewer {
                     }
                 }
             }
+            if self.signed_ms.is_some() {
+                board.set_api_keys_digest(&self.inputs.keys_digest);
+            }
             let retry_soon = match ledger.active_config() {
                 Some(entry) if kubelet_needs_certificate(&entry) => {
                     self.request_kubelet_certificate(&entry, &signing_hosts(&entry, &ledger), &wake)
@@ -128,12 +134,12 @@ impl ApiCertificateRenewer {
                 }
                 _ => false,
             };
-            tokio::time::sleep(if retry_soon {
+            let pause = if retry_soon {
                 KUBELET_CERT_RETRY_INTERVAL
             } else {
                 RENEWAL_CHECK_INTERVAL
-            })
-            .await;
+            };
+            let _ = tokio::time::timeout(pause, ledger.wait_for_key_change()).await;
         }
     }
 
@@ -214,7 +220,7 @@ impl CertificateInputs {
         let secrets = secrets(entry)?;
         Ok(Self {
             request: machine_api_leaf_spec(&entry.bundle.config, &interfaces::host_addresses()),
-            ca_pem: secrets.machine_ca.certificate.clone(),
+            keys_digest: keys_in_use_digest(secrets, RotationScope::MachineApi),
             enrolled: secrets.machine_identity.clone(),
         })
     }
@@ -269,14 +275,13 @@ async fn accepts_connections(host: &str) -> bool {
     )
 }
 
-// Whether this is a worker whose kubelet has no certificate.
+// Whether this is a worker whose kubelet has no certificate, or a certificate from a replaced CA.
 fn kubelet_needs_certificate(entry: &ConfigEntry) -> bool {
-    entry.bundle.config.role() == Role::Worker
-        && !kubelet::has_valid_client_certificate(
-            Path::new(kubelet::KUBELET_PKI_DIR),
-            entry.bundle.config.hostname().as_str(),
-            SystemTime::now(),
-        )
+    let (bundle, folder) = (&entry.bundle, Path::new(kubelet::KUBELET_PKI_DIR));
+    let node = bundle.config.hostname().as_str();
+    bundle.config.role() == Role::Worker
+        && (!kubelet::has_valid_client_certificate(folder, node, SystemTime::now())
+            || kubelet_rotation::outdated_certificates(folder, bundle.secrets.as_ref()).client)
 }
 
 fn secrets(entry: &ConfigEntry) -> anyhow::Result<&ClusterSecrets> {
@@ -303,7 +308,7 @@ fn credentials(
     ServerCredentials {
         certificate_pem,
         key,
-        client_ca_pem: Some(secrets.machine_ca.certificate.clone()),
+        client_ca_pem: Some(secrets.machine_ca.trust_bundle().as_pem().to_owned()),
     }
 }
 

@@ -5,6 +5,7 @@ mod bootstrap;
 mod data;
 mod disks;
 mod etcd;
+mod key_rotation;
 mod members;
 mod minors;
 mod power;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use machine_config::{ClusterSecrets, RunningComponentVersions};
+use machine_config::{ClusterSecrets, RotationScope, RunningComponentVersions};
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::etcd::backup;
 use machine_node::ledger::{ConfigEntry, Ledger};
@@ -16,6 +16,7 @@ use machine_node::{Node, NodeError};
 use machine_plan::action::Action;
 use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
+use machine_plan::key_rotation::keys_in_use_digest;
 use machine_plan::membership::EtcdMembershipRecord;
 use machine_plan::observed::ObservedState;
 use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, EarlierConfig};
@@ -59,6 +60,7 @@ pub struct Reconciler {
 #[derive(PartialEq)]
 struct DesiredInputs {
     generation: u64,
+    keys_digest: String,
     in_fallback: FallbackComponents,
     versions: Option<RunningComponentVersions>,
     facts: HostFacts,
@@ -271,6 +273,7 @@ impl Reconciler {
         let number = entry.generation.number;
         let inputs = DesiredInputs {
             generation: number,
+            keys_digest: keys_in_use_digest(secrets, RotationScope::Kubernetes),
             in_fallback: self.fallback.components_in_fallback(number),
             versions: entry.bundle.config.running_component_versions(),
             facts: facts.clone(),

@@ -4,6 +4,7 @@
 //! This task runs beside the reconciler and must not block it. It changes machines, including this
 //! one, only through the machine API.
 
+mod key_rotation;
 mod lead;
 pub mod requests;
 mod trust;
@@ -139,6 +140,7 @@ impl RolloutController {
         // it writes its record.
         let cache_guard = self.release_cache.try_lock();
         let stored = record::read_rollout_record(&client).await?;
+        self.remove_forgotten_cas(entry, &client).await;
         let trusted = state
             .verifier
             .is_trusted(entry, &client, stored.as_ref())
@@ -176,7 +178,7 @@ impl RolloutController {
             term.run_pass(
                 self,
                 &client,
-                &RolloutClient::new(entry)?,
+                &RolloutClient::new(entry)?.with_new_keys(&self.ledger.key_rotation()),
                 &rollout,
                 &revision,
                 state.fetch_error.as_deref(),

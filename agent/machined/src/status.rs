@@ -92,6 +92,7 @@ pub struct StatusBoard {
     outcomes: Mutex<BTreeMap<&'static str, u64>>,
     last_pass: Mutex<Option<Arc<ReconcilePass>>>,
     rollout: Mutex<Option<Arc<Rollout>>>,
+    api_keys_digest: Mutex<String>,
     ring: Mutex<EventBuffer>,
     live: broadcast::Sender<Event>,
     conditions: Mutex<BTreeMap<ConditionSource, Vec<Condition>>>,
@@ -113,6 +114,7 @@ impl Default for StatusBoard {
             outcomes: Mutex::default(),
             last_pass: Mutex::default(),
             rollout: Mutex::default(),
+            api_keys_digest: Mutex::default(),
             ring: Mutex::default(),
             live: broadcast::Sender::new(EVENT_BUFFER_SIZE),
             conditions: Mutex::default(),
@@ -197,6 +199,17 @@ impl StatusBoard {
     /// Returns the data of the last reconcile pass, or `None` before the first pass.
     pub fn last_pass(&self) -> Option<Arc<ReconcilePass>> {
         lock(&self.last_pass).clone()
+    }
+
+    /// Returns the digest of the machine CAs with which the machine API is running.
+    pub fn api_keys_digest(&self) -> String {
+        let digest = self.api_keys_digest.lock();
+        digest.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_api_keys_digest(&self, digest: &str) {
+        let current = self.api_keys_digest.lock();
+        digest.clone_into(&mut current.unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Returns the cluster's most recent rollout, as last read by this control plane.

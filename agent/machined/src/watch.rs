@@ -302,8 +302,8 @@ impl ConditionMonitor {
 
     fn clock_evidence(&self, ledger: &Ledger, entry: &ConfigEntry) -> clock::ClockCheckInputs {
         let secrets = entry.bundle.secrets.as_ref();
-        let ca =
-            secrets.and_then(|s| machine_pki::inspect_certificate(&s.machine_ca.certificate).ok());
+        let ca = secrets
+            .and_then(|s| machine_pki::inspect_certificate(&s.machine_ca.issuing_certificate).ok());
         clock::ClockCheckInputs {
             now_ms: now_ms(),
             newest_config: ledger

@@ -172,7 +172,7 @@ impl ConditionKind {
                 "set the hardware clock, or configure time servers in machine.network.timeServers"
             }
             Self::CaExpiring => {
-                "before that date, renew the CA's certificate with the same key and apply it to every machine, or move to a new cluster"
+                "replace the CAs before that date, with machinectl rotate start and machinectl rotate finish"
             }
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
             Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts the pod",

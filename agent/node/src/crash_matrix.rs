@@ -5,6 +5,7 @@
 //! that it covers differ from those that its row marks as tested.
 
 pub(crate) mod disk;
+mod key_rotation;
 mod machine;
 mod minors;
 mod operations;

@@ -13,6 +13,7 @@ pub mod endpoint;
 mod error;
 mod kubeconfig;
 pub mod kubelet;
+pub mod kubelet_rotation;
 pub mod kubelet_state;
 pub mod leases;
 mod node_update;
@@ -20,6 +21,7 @@ mod objects;
 pub mod pods;
 mod resource;
 pub(crate) mod retire;
+pub mod retired_keys;
 pub mod serving;
 mod subnets;
 pub mod tokens;
@@ -56,7 +58,7 @@ pub const NODES_PATH: &str = "/api/v1/nodes";
 /// no load on etcd.
 pub(crate) const CACHED_NODES_PATH: &str = "/api/v1/nodes?resourceVersion=0";
 
-const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+pub(crate) const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
 /// The kubeconfig and the API server that this machine uses for Kubernetes requests.

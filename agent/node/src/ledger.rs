@@ -13,6 +13,8 @@
 //! - `extras`: the extra settings with which components have run; see [`extras`].
 //! - `minors`, `minors.copy`: the Kubernetes and etcd minor versions to which the machine is
 //!   pinned; see [`image`].
+//! - `authorities`, `authorities.copy`, `authorities.generation`: the state of the rotation of CAs
+//!   and keys; see [`key_rotation`].
 //! - `etcd.order`, `etcd-snapshot-SHA256`: the last etcd operation and its snapshot; see [`etcd`].
 //!
 //! Every write goes to a temporary file, which is fsynced and renamed before the directory is
@@ -27,6 +29,7 @@ mod entry;
 mod etcd;
 mod extras;
 mod image;
+mod key_rotation;
 mod membership;
 mod network_trial;
 mod records;
@@ -38,6 +41,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use machine_config::ConfigBundle;
 use machine_plan::extra_settings::ExtraSettingsHistory;
+use machine_plan::key_rotation::{KeyRotationError, KeyRotationState};
 use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
 
 use crate::boot::ClockReading;
@@ -98,6 +102,14 @@ pub enum LedgerError {
         /// The ID of the completed bootstrap operation.
         id: String,
     },
+    /// The machine refuses a request of a key rotation.
+    #[error(transparent)]
+    KeyRotation(#[from] KeyRotationError),
+    /// The machine cannot know which CAs it may trust.
+    #[error(
+        "cannot read the state of the CA rotation ({why}); the agent signs and trusts nothing, because the CAs in its configs may be retired: reinstall this machine"
+    )]
+    KeyRotationUnreadable { why: String },
 }
 
 /// The last failed write to the ledger.
@@ -162,6 +174,7 @@ pub struct Ledger {
     inner: Mutex<Inner>,
     /// The most recent write failure, until a write succeeds again.
     write_failure: Mutex<Option<WriteFailure>>,
+    keys_changed: tokio::sync::Notify,
 }
 
 struct Inner {
@@ -173,11 +186,12 @@ struct Inner {
     /// writes.
     copy_is_behind: bool,
     settings_history: Option<ExtraSettingsHistory>,
+    key_rotation: KeyRotationState,
 }
 
 impl Ledger {
     /// Opens the ledger in `directory`. A file that cannot be read is skipped and listed by
-    /// [`Ledger::unreadable_files`], but never deleted.
+    /// [`Ledger::unreadable_files`], but never deleted. Only an unreadable key rotation state is an error.
     pub fn open(
         directory: &Path,
         clock: impl Fn() -> ClockReading + Send + Sync + 'static,
@@ -188,20 +202,23 @@ impl Ledger {
         let (pins, problem) = image::read_pins_or_report_damage(directory);
         let copy_is_behind = problem.is_none() && image::version_pin_file_copies_differ(directory);
         unreadable.extend(problem.map(|why| (u64::MAX, why)));
-        let inner = Mutex::new(Inner {
+        let mut inner = Inner {
             entries,
             unreadable,
             newest,
             pins: pins.with_pending_kubelet_upgrade(&clock().boot_id),
             copy_is_behind,
             settings_history: extras::read_settings_history(directory),
-        });
+            key_rotation: key_rotation::read(directory)?,
+        };
+        inner.apply_key_rotation();
         Ok(Self {
             directory: directory.to_owned(),
             clock: Box::new(clock),
             image: None,
-            inner,
+            inner: Mutex::new(inner),
             write_failure: Mutex::default(),
+            keys_changed: tokio::sync::Notify::new(),
         })
     }
 
@@ -303,6 +320,9 @@ impl Ledger {
         }
         let mut entry = ConfigEntry::new(inner.newest + 1, submission, &(self.clock)());
         entry.resolve_versions(self.image.as_ref(), &inner.pins);
+        if let Some(secrets) = &mut entry.bundle.secrets {
+            inner.key_rotation.apply_to(secrets);
+        }
         entry.network_trial = Some(peers).filter(|peers| peers.any_gateway_or_peer_reachable());
         if let Err(error) = self.track_write_failure(entry.write(&self.directory)) {
             // The file may be complete despite the error. Remove it, so that a config that was

@@ -4,6 +4,7 @@ mod act;
 mod api_access;
 mod backups;
 mod etcd_member;
+mod key_rotation;
 pub mod minors;
 mod observe;
 pub mod operations;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use data_encoding::HEXLOWER;
 use rcgen::{Issuer, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 use rustls_pki_types::CertificateSigningRequestDer;
 use rustls_pki_types::pem::PemObject;
@@ -13,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::leaf::{CertificateLifetime, IssuedCertificate, LeafCertificateSpec};
 use crate::sign::{self, ValidityPeriod};
-use crate::{PkiError, Secret, inspect, key};
+use crate::{PkiError, Secret, inspect, key, random};
 
 /// Identifies one of a cluster's four certificate authorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -68,6 +69,8 @@ pub struct CertificateAuthority {
     pub(crate) kind: CaKind,
     pub(crate) certificate_pem: String,
     pub(crate) key: Secret,
+    /// The PEM certificates that follow each issued certificate in its chain.
+    pub(crate) cross_certificates: String,
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
 }
@@ -89,6 +92,57 @@ impl CertificateAuthority {
             .self_signed(&*pair)
             .map_err(signing_error(common_name))?;
         Self::from_pem(kind, &certificate.pem(), &key::to_pem(&pair))
+    }
+
+    /// Generates the CA that replaces this CA, and a cross certificate: the new CA's name and key,
+    /// signed by this CA. With the cross certificate, a client that trusts only this CA can verify
+    /// the new CA's certificates.
+    ///
+    /// There is no cross certificate if this CA's path length constraint forbids intermediates.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this CA is not valid at `now`, or key generation fails.
+    pub fn generate_successor(&self, now: SystemTime) -> Result<(Self, Option<String>), PkiError> {
+        let pair = key::generate()?;
+        // OpenSSL takes a cross certificate whose subject equals its issuer for self-signed.
+        let suffix = HEXLOWER.encode(&random::bytes::<4>("a CA's name")?);
+        let name = format!("{}-{suffix}", self.kind.common_name());
+        let validity = ValidityPeriod::from_now_with_clock_skew(now, CertificateLifetime::CA)
+            .ok_or_else(|| PkiError::DatesOutOfRange {
+                common_name: name.clone(),
+            })?;
+        let root = sign::ca_params(&name, validity)?
+            .self_signed(&*pair)
+            .map_err(signing_error(&name))?;
+        let successor = Self::from_pem(self.kind, &root.pem(), &key::to_pem(&pair))?;
+
+        let validity = self.issued_validity(&name, CertificateLifetime::CA, now)?;
+        if self.forbids_intermediates()? {
+            return Ok((successor, None));
+        }
+        let mut params = sign::ca_params(&name, validity)?;
+        params.use_authority_key_identifier_extension = true;
+        let cross = params
+            .signed_by(&*pair, &self.issuer(key::from_pem(&self.key)?)?)
+            .map_err(signing_error(&name))?;
+        Ok((successor, Some(cross.pem())))
+    }
+
+    fn forbids_intermediates(&self) -> Result<bool, PkiError> {
+        let der = inspect::first_certificate_der(&self.certificate_pem)?;
+        let certificate = inspect::parse_certificate_der(&der)?;
+        let constraints = certificate.basic_constraints().ok().flatten();
+        Ok(constraints.is_some_and(|found| found.value.path_len_constraint == Some(0)))
+    }
+
+    /// Returns a CA that appends these cross certificates to every certificate that it issues.
+    #[must_use]
+    pub fn with_cross_certificates(self, cross_certificates: &str) -> Self {
+        Self {
+            cross_certificates: cross_certificates.to_owned(),
+            ..self
+        }
     }
 
     /// Returns which of the cluster's CAs this is.
@@ -120,8 +174,8 @@ impl CertificateAuthority {
         now: SystemTime,
     ) -> Result<IssuedCertificate, PkiError> {
         let pair = key::generate()?;
-        let certificate_pem =
-            self.sign_leaf_certificate(request, self.leaf_validity(request, now)?, &*pair, false)?;
+        let validity = self.issued_validity(&request.common_name, request.lifetime, now)?;
+        let certificate_pem = self.sign_leaf_certificate(request, validity, &*pair, false)?;
         Ok(IssuedCertificate {
             certificate_pem,
             key: key::to_pem(&pair),
@@ -159,21 +213,23 @@ impl CertificateAuthority {
         let key = SubjectPublicKeyInfo::from_der(csr.certification_request_info.subject_pki.raw)
             .map_err(|error| refuse(error.to_string()))?;
         let rsa = is_rsa(key.algorithm());
-        self.sign_leaf_certificate(request, self.leaf_validity(request, now)?, &key, rsa)
+        let validity = self.issued_validity(&request.common_name, request.lifetime, now)?;
+        self.sign_leaf_certificate(request, validity, &key, rsa)
     }
 
-    /// Returns the validity period for a new leaf certificate: from shortly before `now` for the
+    /// Returns the validity period for a new certificate: from shortly before `now` for the
     /// requested lifetime, limited to the CA's own validity.
-    fn leaf_validity(
+    fn issued_validity(
         &self,
-        request: &LeafCertificateSpec,
+        common_name: &str,
+        lifetime: Duration,
         now: SystemTime,
     ) -> Result<ValidityPeriod, PkiError> {
         let date_error = || PkiError::DatesOutOfRange {
-            common_name: request.common_name.clone(),
+            common_name: common_name.to_owned(),
         };
-        let validity = ValidityPeriod::from_now_with_clock_skew(now, request.lifetime)
-            .ok_or_else(date_error)?;
+        let validity =
+            ValidityPeriod::from_now_with_clock_skew(now, lifetime).ok_or_else(date_error)?;
         let seconds = |time: SystemTime| {
             let since = time.duration_since(UNIX_EPOCH).ok()?;
             i64::try_from(since.as_secs()).ok()
@@ -181,7 +237,7 @@ impl CertificateAuthority {
         let now = seconds(now).ok_or_else(date_error)?;
         if now < self.not_before || now >= self.not_after {
             return Err(PkiError::OutsideCaValidity {
-                common_name: request.common_name.clone(),
+                common_name: common_name.to_owned(),
                 kind: self.kind,
                 now,
                 not_before: self.not_before,
@@ -213,7 +269,7 @@ impl CertificateAuthority {
         let issuer = self.issuer(key::from_pem(&self.key)?)?;
         params
             .signed_by(public, &issuer)
-            .map(|certificate| certificate.pem())
+            .map(|certificate| certificate.pem() + &self.cross_certificates)
             .map_err(signing_error(&request.common_name))
     }
 

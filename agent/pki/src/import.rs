@@ -61,6 +61,7 @@ impl CertificateAuthority {
             kind,
             certificate_pem: certificate_pem.to_owned(),
             key: key_pem.clone(),
+            cross_certificates: String::new(),
             not_before: facts.not_before,
             not_after: facts.not_after,
         };

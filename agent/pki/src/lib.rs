@@ -1,7 +1,7 @@
 //! Creates and inspects CAs, leaf certificates and keys. No other crate creates certificates.
 //!
-//! The main entry points are [`CertificateAuthority`], which issues certificates, and
-//! [`inspect_certificate`]. The crate also has enrolment codes, disk recovery keys, release
+//! The main entry points are [`CertificateAuthority`], which issues certificates,
+//! [`TrustBundle`], which verifies them, and [`inspect_certificate`]. The crate also has enrolment codes, disk recovery keys, release
 //! signature verification and the [`Secret`] type.
 //!
 //! Every generated key is ECDSA P-256 and is exported as PKCS#8. Imported keys, such as another
@@ -24,6 +24,7 @@ mod secret;
 mod service_account;
 mod sign;
 mod signature;
+mod trust;
 
 pub use any_certificate::AnyCertificateVerifier;
 pub use authority::{CaKind, CertificateAuthority};
@@ -39,5 +40,6 @@ pub use random::{random_bootstrap_token, random_encryption_key, random_id};
 pub use recovery_key::{RecoveryKey, recovery_secret_from_private_key};
 pub use request::CsrWithKey;
 pub use secret::{REDACTED, Secret};
-pub use service_account::ServiceAccountKey;
+pub use service_account::{ServiceAccountKey, public_key_fingerprint};
 pub use signature::{ReleasePublicKeys, SignedManifest};
+pub use trust::{TrustBundle, certificate_fingerprint, join_pem, split_certificates};

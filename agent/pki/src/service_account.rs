@@ -1,8 +1,10 @@
 //! The key pair with which Kubernetes signs service account tokens.
 
 use rcgen::{KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rustls_pki_types::SubjectPublicKeyInfoDer;
+use rustls_pki_types::pem::PemObject;
 
-use crate::{PkiError, Secret, key};
+use crate::{PkiError, Secret, inspect, key};
 
 /// The key pair that signs service account tokens: `sa.key` and `sa.pub`.
 ///
@@ -54,6 +56,14 @@ impl ServiceAccountKey {
         let other = bits(public_pem);
         other.is_some() && other == bits(&self.public_pem)
     }
+}
+
+/// Returns the SHA-256 of a PEM public key, in hexadecimal. Kubernetes writes the same digest, in
+/// base64, as the key ID of each token that the key signs.
+#[must_use]
+pub fn public_key_fingerprint(public_pem: &str) -> Option<String> {
+    let der = SubjectPublicKeyInfoDer::from_pem_slice(public_pem.as_bytes()).ok()?;
+    Some(inspect::sha256_hex(&der))
 }
 
 fn public_pem(pair: &KeyPair) -> String {

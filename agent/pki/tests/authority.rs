@@ -357,3 +357,23 @@ fn generated_csr_can_be_signed_and_contains_no_private_key() {
     assert!(key_matches_certificate(&certificate, &generated.key));
     assert!(is_issued_by(&certificate, authority.certificate_pem()));
 }
+
+#[test]
+fn imported_ca_cross_signs_its_successor_unless_it_forbids_intermediates() {
+    for name in ["rsa-pkcs1", "ec-sec1", "ed25519", "no-intermediates"] {
+        let old = import(name).unwrap();
+        let now = at(inspect_certificate(old.certificate_pem())
+            .unwrap()
+            .not_before
+            + 60);
+        let (new, cross) = old.generate_successor(now).unwrap();
+        let new = new.with_cross_certificates(&cross.unwrap_or_default());
+        let chain = new.issue(&request(), now).unwrap().certificate_pem;
+        let old_clients = machine_pki::TrustBundle::from_pem([old.certificate_pem()]);
+        assert_eq!(
+            old_clients.is_root_of_chain(&chain),
+            name != "no-intermediates",
+            "{name}"
+        );
+    }
+}

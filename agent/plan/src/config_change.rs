@@ -289,6 +289,13 @@ pub fn check_same_cas(old: &ConfigBundle, new: &ConfigBundle) -> Result<(), Conf
     let (Some(old), Some(new)) = (&old.secrets, &new.secrets) else {
         return Ok(());
     };
+    if let Some(kind) = old.keys_retired_in(new).first() {
+        let message = format!(
+            "the new config is refused because a rotation has replaced its {kind}: the secrets are outdated"
+        );
+        let hint = "omit the ClusterSecrets from the new config to keep the current keys, or send the secrets that machinectl rotate finish wrote";
+        return Err(conflict("ClusterSecrets", message, hint));
+    }
     let kinds = [
         CaKind::Machine,
         CaKind::Kubernetes,
@@ -298,7 +305,7 @@ pub fn check_same_cas(old: &ConfigBundle, new: &ConfigBundle) -> Result<(), Conf
     for kind in kinds {
         // A CA certificate may be renewed, so CAs are compared by public key.
         let public_key_digest = |secrets: &ClusterSecrets| {
-            let ca = machine_pki::inspect_certificate(&secrets.ca(kind)?.certificate);
+            let ca = machine_pki::inspect_certificate(&secrets.ca(kind)?.issuing_certificate);
             ca.ok().map(|ca| ca.spki_sha256)
         };
         if let (Some(old), Some(new)) = (public_key_digest(old), public_key_digest(new))

@@ -4,19 +4,21 @@
 mod config_queries;
 mod etcd;
 mod host;
+mod key_restarts;
 mod node;
 mod objects;
 
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use machine_config::{ClusterSecrets, MachineConfig, Role};
+use machine_config::{ClusterSecrets, MachineConfig, Role, RotationScope};
 use serde::Serialize;
 
 use crate::address::choose_dual_stack_ip;
 use crate::digest::digest;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
+use crate::key_rotation::keys_in_use_digest;
 use crate::membership::EtcdMembershipRecord;
 use crate::render::{self, EarlierConfig, EtcdStartMode, LeafSpec};
 pub use etcd::DesiredEtcd;
@@ -144,6 +146,9 @@ pub struct DesiredState {
     /// The labels, annotations and taints of this machine's Node object.
     #[serde(flatten)]
     pub node: DesiredNodeMetadata,
+    /// The [`keys_in_use_digest`] of the Kubernetes keys from which this state was rendered.
+    #[serde(skip)]
+    pub keys_digest: String,
     /// The node IPs that this machine's kubelet is configured with.
     #[serde(skip)]
     node_ips: Vec<IpAddr>,
@@ -248,8 +253,10 @@ impl DesiredState {
             node: DesiredNodeMetadata::new(config),
             mtu: facts.mtu,
             config: config.clone(),
+            keys_digest: keys_in_use_digest(secrets, RotationScope::Kubernetes),
             hostname,
         }
+        .with_restarts_for_rotated_keys(secrets)
     }
 
     /// Adds the cluster objects to remove because only this machine's earlier configs contained

@@ -27,6 +27,7 @@ pub mod etcd_operation;
 pub mod extra_settings;
 pub mod facts;
 pub mod files;
+pub mod key_rotation;
 pub mod layout;
 pub mod machine_operation;
 pub mod maintenance_lock;

@@ -15,7 +15,7 @@ pub use host::{
 };
 pub use kube::{
     EndpointOutage, KubeProxyRemnants, NodeAddresses, ObservedKubernetes, ObservedNode,
-    ObservedPeerNode,
+    ObservedPeerNode, OutdatedKubeletCertificates,
 };
 pub use operations::{
     DrainProgress, EtcdRestoreProgress, ObservedOperations, PendingOperation,

@@ -30,6 +30,8 @@ pub struct EtcdRecoveryContext {
     pub bootstrapping: bool,
     /// The SHA-256 digest of the Kubernetes CA's public key, as hex.
     pub ca_key_digest: Option<String>,
+    /// The digests of the Kubernetes CAs that the current CA has replaced.
+    pub retired_ca_key_digests: Vec<String>,
 }
 
 impl EtcdRecoveryContext {
@@ -128,7 +130,13 @@ impl EtcdRecoveryContext {
     /// client CAs found in the snapshot, and is empty if they are unknown.
     pub fn is_from_other_cluster(&self, snapshot_cas: &[String]) -> bool {
         let own = |own| !snapshot_cas.is_empty() && !snapshot_cas.contains(own);
-        self.ca_key_digest.as_ref().is_some_and(own)
+        self.ca_key_digest.as_ref().is_some_and(own) && !self.is_from_before_rotation(snapshot_cas)
+    }
+
+    /// Whether a snapshot of this cluster was taken before its last CA rotation had finished.
+    pub fn is_from_before_rotation(&self, snapshot_cas: &[String]) -> bool {
+        let mut retired = self.retired_ca_key_digests.iter();
+        retired.any(|retired| snapshot_cas.contains(retired))
     }
 
     /// Explains the state of etcd and the consequences of the recovery, one statement per line.

@@ -1,4 +1,4 @@
-//! Plans a rollout, which upgrades a whole cluster to one version.
+//! Plans a rollout, which upgrades a whole cluster to one version or rotates its CAs and keys.
 //!
 //! A rollout is a list of [`RolloutStep`]s, which every machine goes through in order.
 //!
@@ -16,6 +16,7 @@ mod options;
 mod plan;
 mod progress;
 mod record;
+mod rotation;
 mod start;
 mod step;
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub use plan::{RolloutEffect, RolloutPassPlan, plan_rollout_pass};
 pub use record::{
     MachineProgress, MachineUpgradeState, ParseRolloutError, RollbackRecord, Rollout, RolloutPhase,
 };
+pub use rotation::{RotationProgress, RotationReport, RotationStep, describe_unfinished_rotation};
 pub use start::{PreflightReply, RolloutRequest};
 pub use step::RolloutStep;
 pub use trust::{AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, RecordTrust, RecordTrustCheck};

@@ -103,6 +103,123 @@ pub struct Disk {
     pub free: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyRotationRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetKeyRotationResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub scopes: ::prost::alloc::vec::Vec<KeyRotationStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRotationStatus {
+    #[prost(string, tag = "1")]
+    pub scope: ::prost::alloc::string::String,
+    /// The hexadecimal SHA-256 of the public key of each of this machine's newest keys.
+    #[prost(string, repeated, tag = "2")]
+    pub fingerprints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The pass that this machine has entered. "forget" if it has never taken part in a rotation.
+    #[prost(string, tag = "3")]
+    pub pass: ::prost::alloc::string::String,
+    /// For how long the machine has been in that pass.
+    #[prost(uint64, tag = "4")]
+    pub seconds_in_pass: u64,
+    /// Which component does not run with the keys of that pass yet. Empty if all do.
+    #[prost(string, tag = "5")]
+    pub pending: ::prost::alloc::string::String,
+}
+/// A CA or the service account key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SigningKey {
+    /// The key's field in the ClusterSecrets, such as "etcdCA".
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The CA certificate or the public key, in PEM.
+    #[prost(string, tag = "2")]
+    pub public_pem: ::prost::alloc::string::String,
+    /// Required by StageKeys on a machine that signs with this kind of key, and refused anywhere else.
+    #[prost(bytes = "vec", tag = "3")]
+    pub private_pem: ::prost::alloc::vec::Vec<u8>,
+    /// As in the ClusterSecrets.
+    #[prost(string, tag = "4")]
+    pub cross_certificates: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub retired: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StageKeysRequest {
+    #[prost(string, tag = "1")]
+    pub scope: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<SigningKey>,
+    /// The last pass that the machine may enter. Only a client of the new machine CA may approve that CA's forget pass.
+    #[prost(string, tag = "3")]
+    pub approved_pass: ::prost::alloc::string::String,
+    /// The nodes that the rotation does not wait for.
+    #[prost(string, repeated, tag = "4")]
+    pub without: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Validate the request without storing it.
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StageKeysResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdvanceKeyRotationRequest {
+    #[prost(string, tag = "1")]
+    pub scope: ::prost::alloc::string::String,
+    /// The new keys, without their private keys.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<SigningKey>,
+    #[prost(string, tag = "3")]
+    pub pass: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceKeyRotationResponse {}
+/// The last pass that a rollout carries out for one scope.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRotationGoal {
+    #[prost(string, tag = "1")]
+    pub scope: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub pass: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartKeyRotationRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub goals: ::prost::alloc::vec::Vec<KeyRotationGoal>,
+    #[prost(message, optional, tag = "2")]
+    pub options: ::core::option::Option<RolloutOptions>,
+    /// As in StageKeysRequest.
+    #[prost(string, repeated, tag = "3")]
+    pub without: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Run the preflight checks, and return the rollout without starting it.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    /// Also refuse if a machine has not completed the previous rotation. Set this before you stage new keys.
+    #[prost(bool, tag = "5")]
+    pub new_keys: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyRotationImpactRequest {
+    /// The fingerprint of the new service account key.
+    #[prost(string, tag = "1")]
+    pub service_account_fingerprint: ::prost::alloc::string::String,
+    /// Also list the running pods that started before this machine trusted the new Kubernetes CA.
+    #[prost(bool, tag = "2")]
+    pub list_pods: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyRotationImpactResponse {
+    /// The token Secrets that another key has signed, each as NAMESPACE/NAME.
+    #[prost(string, repeated, tag = "1")]
+    pub token_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// This API server's serviceaccount_stale_tokens_total: requests with a token that the client should have replaced.
+    #[prost(uint64, tag = "2")]
+    pub stale_token_requests: u64,
+    /// Each as NAMESPACE/NAME.
+    #[prost(string, repeated, tag = "3")]
+    pub old_pods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRaidStatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRaidStatusResponse {
@@ -1110,6 +1227,9 @@ pub struct Rollout {
     pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "16")]
     pub step: u32,
+    /// Whether the rollout rotates CAs and keys instead of upgrading. steps then lists the passes.
+    #[prost(bool, tag = "17")]
+    pub rotates_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutMachine {
@@ -6585,6 +6705,652 @@ pub mod raid_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "machine.v1.RaidService";
     impl<T> tonic::server::NamedService for RaidServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod key_rotation_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Rotates the cluster's CAs and its service account key. A scope is "machine-api" or "kubernetes". A pass is "staged",
+    /// "trust", "issue" or "forget". No call returns a private key.
+    #[derive(Debug, Clone)]
+    pub struct KeyRotationServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl KeyRotationServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> KeyRotationServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KeyRotationServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            KeyRotationServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns this machine's progress in each scope.
+        pub async fn get_key_rotation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetKeyRotationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.KeyRotationService/GetKeyRotation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.KeyRotationService", "GetKeyRotation"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stores new keys on this machine without using them, and approves the passes up to the given one.
+        pub async fn stage_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StageKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StageKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.KeyRotationService/StageKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.KeyRotationService", "StageKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes this machine enter a pass, regardless of the other machines. The rollout leader makes this call.
+        pub async fn advance_key_rotation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdvanceKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AdvanceKeyRotationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.KeyRotationService/AdvanceKeyRotation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "machine.v1.KeyRotationService",
+                        "AdvanceKeyRotation",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts a rollout that takes all machines through the passes. RolloutService reports and controls that rollout.
+        /// Control planes only.
+        pub async fn start_key_rotation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartRolloutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.KeyRotationService/StartKeyRotation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.KeyRotationService", "StartKeyRotation"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the workloads that still depend on the old keys. Control planes only.
+        pub async fn get_key_rotation_impact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetKeyRotationImpactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetKeyRotationImpactResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.KeyRotationService/GetKeyRotationImpact",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "machine.v1.KeyRotationService",
+                        "GetKeyRotationImpact",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod key_rotation_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with KeyRotationServiceServer.
+    #[async_trait]
+    pub trait KeyRotationService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns this machine's progress in each scope.
+        async fn get_key_rotation(
+            &self,
+            request: tonic::Request<super::GetKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetKeyRotationResponse>,
+            tonic::Status,
+        >;
+        /// Stores new keys on this machine without using them, and approves the passes up to the given one.
+        async fn stage_keys(
+            &self,
+            request: tonic::Request<super::StageKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StageKeysResponse>,
+            tonic::Status,
+        >;
+        /// Makes this machine enter a pass, regardless of the other machines. The rollout leader makes this call.
+        async fn advance_key_rotation(
+            &self,
+            request: tonic::Request<super::AdvanceKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AdvanceKeyRotationResponse>,
+            tonic::Status,
+        >;
+        /// Starts a rollout that takes all machines through the passes. RolloutService reports and controls that rollout.
+        /// Control planes only.
+        async fn start_key_rotation(
+            &self,
+            request: tonic::Request<super::StartKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartRolloutResponse>,
+            tonic::Status,
+        >;
+        /// Lists the workloads that still depend on the old keys. Control planes only.
+        async fn get_key_rotation_impact(
+            &self,
+            request: tonic::Request<super::GetKeyRotationImpactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetKeyRotationImpactResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Rotates the cluster's CAs and its service account key. A scope is "machine-api" or "kubernetes". A pass is "staged",
+    /// "trust", "issue" or "forget". No call returns a private key.
+    #[derive(Debug)]
+    pub struct KeyRotationServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> KeyRotationServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for KeyRotationServiceServer<T>
+    where
+        T: KeyRotationService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/machine.v1.KeyRotationService/GetKeyRotation" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetKeyRotationSvc<T: KeyRotationService>(pub Arc<T>);
+                    impl<
+                        T: KeyRotationService,
+                    > tonic::server::UnaryService<super::GetKeyRotationRequest>
+                    for GetKeyRotationSvc<T> {
+                        type Response = super::GetKeyRotationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetKeyRotationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyRotationService>::get_key_rotation(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetKeyRotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.KeyRotationService/StageKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct StageKeysSvc<T: KeyRotationService>(pub Arc<T>);
+                    impl<
+                        T: KeyRotationService,
+                    > tonic::server::UnaryService<super::StageKeysRequest>
+                    for StageKeysSvc<T> {
+                        type Response = super::StageKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StageKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyRotationService>::stage_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StageKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.KeyRotationService/AdvanceKeyRotation" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdvanceKeyRotationSvc<T: KeyRotationService>(pub Arc<T>);
+                    impl<
+                        T: KeyRotationService,
+                    > tonic::server::UnaryService<super::AdvanceKeyRotationRequest>
+                    for AdvanceKeyRotationSvc<T> {
+                        type Response = super::AdvanceKeyRotationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdvanceKeyRotationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyRotationService>::advance_key_rotation(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdvanceKeyRotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.KeyRotationService/StartKeyRotation" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartKeyRotationSvc<T: KeyRotationService>(pub Arc<T>);
+                    impl<
+                        T: KeyRotationService,
+                    > tonic::server::UnaryService<super::StartKeyRotationRequest>
+                    for StartKeyRotationSvc<T> {
+                        type Response = super::StartRolloutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartKeyRotationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyRotationService>::start_key_rotation(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartKeyRotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.KeyRotationService/GetKeyRotationImpact" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetKeyRotationImpactSvc<T: KeyRotationService>(pub Arc<T>);
+                    impl<
+                        T: KeyRotationService,
+                    > tonic::server::UnaryService<super::GetKeyRotationImpactRequest>
+                    for GetKeyRotationImpactSvc<T> {
+                        type Response = super::GetKeyRotationImpactResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetKeyRotationImpactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyRotationService>::get_key_rotation_impact(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetKeyRotationImpactSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for KeyRotationServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "machine.v1.KeyRotationService";
+    impl<T> tonic::server::NamedService for KeyRotationServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

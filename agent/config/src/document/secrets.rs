@@ -171,6 +171,13 @@ pub(crate) struct CaSection {
     /// The CA's private key, in PEM (PKCS#8). Required on a control plane, and refused on a worker.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) key: Option<Secret>,
+    /// Certificates, in PEM, with which clients that trust only a replaced CA can verify this CA. `machinectl rotate start` writes this
+    /// field.
+    pub(crate) cross_certificates: Option<String>,
+    /// The SHA-256 digests of the public keys of the CAs that this CA has replaced, oldest first. `machinectl rotate start` writes this
+    /// field.
+    #[serde(default)]
+    pub(crate) retired: Vec<String>,
 }
 
 /// The key pair that signs service account tokens.
@@ -183,4 +190,7 @@ pub(crate) struct ServiceAccountSection {
     pub(crate) key: Option<Secret>,
     /// The public key, in PEM.
     pub(crate) public: String,
+    /// The SHA-256 digests of the public keys that this key has replaced, oldest first. `machinectl rotate start` writes this field.
+    #[serde(default)]
+    pub(crate) retired: Vec<String>,
 }

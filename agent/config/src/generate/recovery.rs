@@ -2,7 +2,7 @@
 
 use machine_pki::Secret;
 
-use crate::document::CLUSTER_SECRETS_KIND;
+use super::fields::replace_top_level_fields;
 use crate::secrets::DiskRecoverySecrets;
 use crate::write::YamlWriter;
 
@@ -33,29 +33,6 @@ pub fn render_disk_recovery_yaml(secrets: &DiskRecoverySecrets) -> Secret {
 /// found.
 #[must_use]
 pub fn replace_disk_recovery_in_yaml(text: &Secret, secrets: &DiskRecoverySecrets) -> Secret {
-    let (text, fields) = (text.expose(), render_disk_recovery_yaml(secrets));
-    let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
-    let is_field = |line: &str| {
-        [SECRET_FIELD, KEY_FIELD]
-            .iter()
-            .any(|name| line.starts_with(name))
-    };
-    let is_kind = |line: &str| line.starts_with("kind:") && line.contains(CLUSTER_SECRETS_KIND);
-    let insert_after = text.lines().position(is_field);
-    let insert_after = insert_after.or_else(|| text.lines().position(is_kind));
-    // Allocate enough up front: a reallocation would leave copies of the secrets in memory.
-    let mut new = String::with_capacity(2 * (text.len() + fields.expose().len()));
-    let mut is_old = false;
-    for (number, line) in text.lines().enumerate() {
-        is_old = is_field(line) || (is_old && line.starts_with(' '));
-        let inserted = fields
-            .expose()
-            .lines()
-            .filter(|_| Some(number) == insert_after);
-        for line in (!is_old).then_some(line).into_iter().chain(inserted) {
-            new.push_str(line);
-            new.push_str(line_ending);
-        }
-    }
-    Secret::new(new)
+    let fields = render_disk_recovery_yaml(secrets);
+    replace_top_level_fields(text, &[SECRET_FIELD, KEY_FIELD], &fields)
 }

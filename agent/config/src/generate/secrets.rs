@@ -17,6 +17,7 @@ use crate::secrets::{
     ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION, MachineRecoveryKey, ServiceAccountKeyPair,
     WorkerCertAndKey,
 };
+use crate::signing_keys::{KeyHistory, SigningKeyKind};
 use crate::types::Role;
 use crate::write::YamlWriter;
 
@@ -42,10 +43,10 @@ pub fn generate_secrets_with_external_etcd(
 ) -> Result<Secret, GenerateError> {
     let ca = |kind| -> Result<CaCertAndOptionalKey, PkiError> {
         let authority = CertificateAuthority::generate(kind, now)?;
-        Ok(CaCertAndOptionalKey {
-            certificate: authority.certificate_pem().to_owned(),
-            key: Some(authority.key_pem().clone()),
-        })
+        Ok(CaCertAndOptionalKey::new(
+            authority.certificate_pem().to_owned(),
+            Some(authority.key_pem().clone()),
+        ))
     };
     let signing = ServiceAccountKey::generate()?;
     Ok(render_secrets_yaml(&ClusterSecrets {
@@ -57,6 +58,8 @@ pub fn generate_secrets_with_external_etcd(
         service_account: Some(ServiceAccountKeyPair {
             key: Some(signing.key.clone()),
             public: signing.public_pem.clone(),
+            history: KeyHistory::default(),
+            also_trusted: None,
         }),
         machine_identity: None,
         bootstrap_token: Some(random_bootstrap_token()?),
@@ -141,7 +144,7 @@ pub(super) fn secrets_for_machine(
 }
 
 /// Issues a worker's initial certificate, which is valid for one year and only for that worker.
-fn issue_worker_identity(
+pub(super) fn issue_worker_identity(
     ca: &CertificateAuthority,
     hostname: &str,
     sans: &[String],
@@ -215,8 +218,8 @@ fn etcd_machine_secrets(secrets: &ClusterSecrets) -> Result<ClusterSecrets, Gene
 /// token, and the registry and proxy credentials.
 fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
     let public = |ca: &CaCertAndOptionalKey| CaCertAndOptionalKey {
-        certificate: ca.certificate.clone(),
         key: None,
+        ..ca.clone()
     };
     ClusterSecrets {
         machine_ca: public(&secrets.machine_ca),
@@ -239,38 +242,14 @@ fn worker_secrets(secrets: &ClusterSecrets) -> ClusterSecrets {
 #[must_use]
 pub fn render_secrets_yaml(secrets: &ClusterSecrets) -> Secret {
     let mut out = YamlWriter::with_header(crate::document::CLUSTER_SECRETS_KIND);
-    let cas = [
-        ("machineCA", Some(&secrets.machine_ca)),
-        ("kubernetesCA", secrets.kubernetes_ca.as_ref()),
-        ("etcdCA", secrets.etcd_ca.as_ref()),
-        ("frontProxyCA", secrets.front_proxy_ca.as_ref()),
-    ];
-    for (name, ca) in cas {
-        let Some(ca) = ca else { continue };
-        out.write_section_key(0, name);
-        out.write_string_field(2, "certificate", &ca.certificate);
-        if let Some(key) = &ca.key {
-            out.write_string_field(2, "key", key.expose());
-        }
-    }
+    write_cas(&mut out, secrets);
     if let Some(client) = &secrets.external_etcd {
         out.write_section_key(0, "externalEtcd");
         out.write_string_field(2, "ca", &client.ca);
         out.write_string_field(2, "certificate", &client.certificate);
         out.write_string_field(2, "key", client.key.expose());
     }
-    if let Some(pair) = &secrets.service_account {
-        out.write_section_key(0, "serviceAccount");
-        if let Some(key) = &pair.key {
-            out.write_string_field(2, "key", key.expose());
-        }
-        out.write_string_field(2, "public", &pair.public);
-    }
-    if let Some(identity) = &secrets.machine_identity {
-        out.write_section_key(0, "machineIdentity");
-        out.write_string_field(2, "certificate", &identity.certificate);
-        out.write_string_field(2, "key", identity.key.expose());
-    }
+    write_service_account_and_identity(&mut out, secrets);
     if let Some(token) = &secrets.bootstrap_token {
         out.write_string_field(0, "bootstrapToken", token.expose());
     }
@@ -303,4 +282,37 @@ pub fn render_secrets_yaml(secrets: &ClusterSecrets) -> Secret {
         out.write_string_field(2, "secretKey", user.password.expose());
     }
     Secret::new(out.finish())
+}
+
+pub(super) fn write_cas(out: &mut YamlWriter, secrets: &ClusterSecrets) {
+    for kind in SigningKeyKind::ALL {
+        let Some(ca) = kind.ca_kind().and_then(|kind| secrets.ca(kind)) else {
+            continue;
+        };
+        out.write_section_key(0, kind.field_name());
+        out.write_string_field(2, "certificate", &ca.issuing_certificate);
+        if let Some(key) = &ca.key {
+            out.write_string_field(2, "key", key.expose());
+        }
+        if !ca.history.cross_certificates.is_empty() {
+            out.write_string_field(2, "crossCertificates", &ca.history.cross_certificates);
+        }
+        out.write_string_list(2, "retired", &ca.history.retired);
+    }
+}
+
+pub(super) fn write_service_account_and_identity(out: &mut YamlWriter, secrets: &ClusterSecrets) {
+    if let Some(pair) = &secrets.service_account {
+        out.write_section_key(0, "serviceAccount");
+        if let Some(key) = &pair.key {
+            out.write_string_field(2, "key", key.expose());
+        }
+        out.write_string_field(2, "public", &pair.public);
+        out.write_string_list(2, "retired", &pair.history.retired);
+    }
+    if let Some(identity) = &secrets.machine_identity {
+        out.write_section_key(0, "machineIdentity");
+        out.write_string_field(2, "certificate", &identity.certificate);
+        out.write_string_field(2, "key", identity.key.expose());
+    }
 }

@@ -7,6 +7,7 @@ mod clients;
 mod disk_recovery;
 mod encryption;
 mod etcd;
+mod history;
 mod identity;
 
 pub use clients::is_pem_certificate_and_key;
@@ -15,7 +16,7 @@ use std::collections::HashMap;
 
 use machine_pki::{
     CaKind, CertificateAuthority, CertificateFacts, PkiError, Secret, ServiceAccountKey,
-    inspect_certificate,
+    inspect_certificate, public_key_fingerprint,
 };
 
 use crate::document::{CaSection, SecretsDocument, ServiceAccountSection};
@@ -71,6 +72,13 @@ pub(crate) fn validate(
         }
         let section = section?;
         let facts = validate_ca(&section, kind, role, &at, report);
+        let history = history::validate(
+            section.cross_certificates.as_deref(),
+            &section.retired,
+            facts.as_ref().map(|facts| facts.spki_sha256.as_str()),
+            &at,
+            report,
+        );
         if let Some(facts) = facts {
             // If two CAs shared a key, the clients of one could authenticate to the other's
             // servers.
@@ -90,8 +98,8 @@ pub(crate) fn validate(
             }
         }
         Some(CaCertAndOptionalKey {
-            certificate: section.certificate,
-            key: section.key,
+            history,
+            ..CaCertAndOptionalKey::new(section.certificate, section.key)
         })
     };
     let machine_ca = ca(Some(document.machine_ca), CaKind::Machine, report);
@@ -100,7 +108,9 @@ pub(crate) fn validate(
     let front_proxy_ca = ca(document.front_proxy_ca, CaKind::FrontProxy, report);
     let service_account = validate_service_account(document.service_account, role, report);
     let machine_identity = document.machine_identity.map(|section| {
-        let ca_certificate = machine_ca.as_ref().map(|ca| ca.certificate.as_str());
+        let ca_certificate = machine_ca
+            .as_ref()
+            .map(|ca| ca.issuing_certificate.as_str());
         identity::validate_worker_cert_and_key(section, ca_certificate, role, hostname, report)
     });
     let can_join = machine_identity.is_some() || document.bootstrap_token.is_some();
@@ -346,7 +356,10 @@ fn validate_service_account(
         }
         None => {}
     }
+    let own = public_key_fingerprint(&section.public);
     Some(ServiceAccountKeyPair {
+        history: history::validate(None, &section.retired, own.as_deref(), &at, report),
+        also_trusted: None,
         key: section.key,
         public: section.public,
     })

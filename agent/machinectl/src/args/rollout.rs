@@ -116,7 +116,7 @@ pub struct StartRolloutArgs {
 
 /// The value of `--wait-for` is rejected.
 #[derive(Debug, thiserror::Error)]
-enum GateArgumentError {
+pub(super) enum GateArgumentError {
     #[error(transparent)]
     Syntax(#[from] ParseGateError),
     #[error("{hint}")]
@@ -132,7 +132,7 @@ fn parse_minor_version(
         .map(|minor| component.format_version(minor))
 }
 
-fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
+pub(super) fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
     let gate: RolloutGate = text.parse()?;
     gate.describe_always_open_mistake()
         .map_or(Ok(gate), |hint| {

@@ -182,7 +182,7 @@ fn remove_context(name: &str, folder: &Path) -> Result<(), Failure> {
     let mut contexts = session::load_contexts_for_update()?;
     let ours = contexts
         .find(name)
-        .is_some_and(|context| context.ca.trim() == secrets.machine_ca.certificate.trim());
+        .is_some_and(|context| context.ca.trim() == secrets.machine_ca.issuing_certificate.trim());
     if ours {
         contexts.remove(name)?;
         contexts.save()?;

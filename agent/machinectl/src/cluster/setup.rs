@@ -148,7 +148,8 @@ pub(super) fn load_interrupted_setup(
 /// Returns the cluster's context, and recreates it if it is missing.
 fn ensure_context(state: &LocalCluster, secrets: &ClusterSecrets) -> Result<Context, Failure> {
     let mut contexts = session::load_contexts_for_update()?;
-    let ours = |context: &&Context| context.ca.trim() == secrets.machine_ca.certificate.trim();
+    let ours =
+        |context: &&Context| context.ca.trim() == secrets.machine_ca.issuing_certificate.trim();
     if let Some(context) = contexts.find(&state.name).filter(ours) {
         return Ok(context.clone());
     }

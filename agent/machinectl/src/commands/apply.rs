@@ -184,6 +184,7 @@ async fn apply_to_machine(
     let enrolled = connection.awaits_enrolment();
     let response = if enrolled {
         require_auto_mode(args)?;
+        super::rotate_keys::check_keys_of_new_machine(document)?;
         let generation = enrol::enrol_with_certificate(&connection, stream, args.dry_run).await?;
         ApplyConfigResponse {
             generation,
@@ -275,6 +276,7 @@ async fn enrol_with_code(
     };
     check_hostname_matches(&target, context_nodes, document, args.rename)?;
     require_auto_mode(args)?;
+    super::rotate_keys::check_keys_of_new_machine(document)?;
     let code = read_enrolment_code(code)?;
     let timeouts: ClientTimeouts = session::timeouts_from_args(common);
     let stream = document.stream.expose().as_bytes();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::args::{AddContextArgs, ContextCommand, GlobalArgs};
 use crate::command;
-use crate::context::Context;
+use crate::context::{Context, Contexts};
 use crate::documents;
 use crate::failure::Failure;
 use crate::files;
@@ -53,7 +53,7 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
             files::print_to_stdout(&output::to_json_or_yaml(&value, output.format)?)
         }
         ContextCommand::Add(args) => {
-            let context = build_context(common, &args)?;
+            let context = build_context(common, &args, &mut contexts)?;
             contexts.add_or_replace(context, args.force)?;
             let current = !args.keep_current || contexts.current_name().is_none();
             if current {
@@ -86,7 +86,11 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
     }
 }
 
-fn build_context(common: &GlobalArgs, args: &AddContextArgs) -> Result<Context, Failure> {
+fn build_context(
+    common: &GlobalArgs,
+    args: &AddContextArgs,
+    contexts: &mut Contexts,
+) -> Result<Context, Failure> {
     let nodes = parse_nodes(&common.node)?;
     if let Some(path) = &args.secrets {
         let client = ClientCertSpec {
@@ -97,12 +101,9 @@ fn build_context(common: &GlobalArgs, args: &AddContextArgs) -> Result<Context, 
             role: args.role,
             lifetime: args.lifetime,
         };
-        return identity::new_context_with_client_cert(
-            &args.name,
-            nodes,
-            &documents::read_secrets(path)?,
-            &client,
-        );
+        let secrets = documents::read_secrets(path)?;
+        contexts.replace_retired_ca(&args.name, &secrets);
+        return identity::new_context_with_client_cert(&args.name, nodes, &secrets, &client);
     }
     let (Some(ca), Some(certificate), Some(key)) = (&args.ca, &args.certificate, &args.key) else {
         return Err(Failure::usage(

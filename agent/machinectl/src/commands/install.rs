@@ -155,6 +155,7 @@ async fn install_machine(
         ))
         .with_next_step("to reinstall the machine, boot it from an installer image"));
     }
+    document.map_or(Ok(()), super::rotate_keys::check_keys_of_new_machine)?;
     let request = InstallRequest {
         document: document.map_or_else(Vec::new, |d| d.stream.expose().as_bytes().to_vec()),
         disk,

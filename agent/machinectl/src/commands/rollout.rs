@@ -83,22 +83,20 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
             ));
         }
     };
-    let rollout = if follow.wait {
-        cluster.follow(rollout, follow).await?
-    } else {
-        rollout
-    };
-    output::print_result(format, &display::rollout_to_json(&rollout), || {
-        display::format_status(&rollout)
-    })?;
-    if follow.wait && rollout.state != RolloutPhase::Done {
-        Err(Failure::failed(format!(
-            "the rollout of {} is {}: {}",
-            rollout.version, rollout.state, rollout.message
-        )))
-    } else {
-        Ok(())
+    cluster.follow_and_print(rollout, follow, format).await
+}
+
+/// Fails unless the rollout is done.
+pub(super) fn require_done(rollout: &Rollout) -> Result<(), Failure> {
+    if rollout.state == RolloutPhase::Done {
+        return Ok(());
     }
+    Err(Failure::failed(format!(
+        "the {} is {}: {}",
+        display::title(rollout),
+        rollout.state,
+        rollout.message
+    )))
 }
 
 /// Prints the drain warnings for those of the rollout's machines whose addresses are in the
@@ -118,8 +116,8 @@ async fn warn_about_pods(session: &Session, rollout: &Rollout) {
 }
 
 /// Sends rollout requests to any reachable control plane among the selected machines.
-struct ControlPlaneClient {
-    session: Session,
+pub(super) struct ControlPlaneClient {
+    pub session: Session,
     /// The machines to try, with the last one that responded first. Machines that turn out not to
     /// be control planes are removed.
     targets: Vec<Target>,
@@ -127,7 +125,10 @@ struct ControlPlaneClient {
 
 impl ControlPlaneClient {
     fn new(common: &GlobalArgs) -> Result<Self, Failure> {
-        let session = Session::open(common)?;
+        Self::from_session(Session::open(common)?)
+    }
+
+    pub fn from_session(session: Session) -> Result<Self, Failure> {
         Ok(Self {
             targets: session.targets()?,
             session,
@@ -135,7 +136,7 @@ impl ControlPlaneClient {
     }
 
     /// Runs `call` on the first control plane that is reachable and has a working API server.
-    async fn call_any<T>(
+    pub async fn call_any<T>(
         &mut self,
         call: impl AsyncFn(&ApiConnection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -181,8 +182,28 @@ impl ControlPlaneClient {
         .await
     }
 
+    /// Prints the rollout's status. With `--wait`, first follows the rollout, and fails unless the
+    /// rollout succeeds.
+    pub async fn follow_and_print(
+        &mut self,
+        mut rollout: Rollout,
+        follow: RolloutWaitArgs,
+        format: OutputFormat,
+    ) -> Result<(), Failure> {
+        if follow.wait {
+            rollout = self.follow(rollout, follow).await?;
+        }
+        output::print_result(format, &display::rollout_to_json(&rollout), || {
+            display::format_status(&rollout)
+        })?;
+        if follow.wait {
+            require_done(&rollout)?;
+        }
+        Ok(())
+    }
+
     /// Polls the rollout and prints its progress until it ends or needs manual action.
-    async fn follow(
+    pub async fn follow(
         &mut self,
         mut rollout: Rollout,
         follow: RolloutWaitArgs,

@@ -10,7 +10,7 @@ use machine_config::{ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
 
 use super::generate::checks;
-use crate::args::{RotateCommand, RotateEncryptionKeyArgs};
+use crate::args::{GlobalArgs, RotateCommand, RotateEncryptionKeyArgs};
 use crate::command;
 use crate::documents::{self, differs_only_by_secrets_change};
 use crate::failure::Failure;
@@ -21,8 +21,11 @@ use crate::files::{self, FilePermissions};
 const REWRITE_SECRETS_COMMAND: &str = "kubectl get secrets -A -o json | kubectl replace -f -";
 
 /// Runs a `rotate` subcommand.
-pub(super) fn run(command: &RotateCommand) -> Result<(), Failure> {
+pub(super) async fn run(common: &GlobalArgs, command: &RotateCommand) -> Result<(), Failure> {
     match command {
+        RotateCommand::Start(args) => Box::pin(super::rotate_keys::start(common, args)).await,
+        RotateCommand::Finish(args) => Box::pin(super::rotate_keys::finish(common, args)).await,
+        RotateCommand::Advance(args) => Box::pin(super::rotate_keys::advance(common, args)).await,
         RotateCommand::EncryptionKey(args) => rotate_encryption_key(args),
         RotateCommand::RecoveryKey { folder } => super::recovery_key::rotate_recovery_keys(folder),
     }

@@ -104,6 +104,7 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.MachineService/GetMinors", READER),
     ("/machine.v1.RolloutService/GetRollout", READER),
     ("/machine.v1.RaidService/GetRaidStatus", READER),
+    ("/machine.v1.KeyRotationService/GetKeyRotation", READER),
     ("/metrics", READER),
     ("/metrics/etcd", READER),
     ("/machine.v1.MachineService/Logs", OPERATOR),

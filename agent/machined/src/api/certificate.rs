@@ -97,7 +97,7 @@ pub(super) fn sign_machine_csr(
         ),
     };
     let secrets = bundle.secrets.as_ref();
-    let ca = secrets.and_then(|secrets| secrets.signing_ca(ca));
+    let ca = secrets.and_then(|secrets| secrets.signing_ca_with_chain(ca));
     let ca = ca.ok_or_else(|| {
         Status::failed_precondition(
             "cannot sign the certificate: this machine does not have the CA's private key",

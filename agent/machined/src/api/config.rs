@@ -111,8 +111,10 @@ fn check_and_store(
         let stale = machine_node::ledger::LedgerError::Stale { expected, newest };
         return Err(convert::ledger_error_status(&stale));
     }
+    let submitted_secrets = new.bundle.secrets.clone();
+    ledger.apply_key_rotation(&mut new.bundle);
     if let Some(current) = &current {
-        inherit_secrets(current, &mut new)?;
+        inherit_secrets(ledger, current, &mut new)?;
         check_new_secrets(current, &new.bundle)?;
         check_same_role_and_cluster(&current.bundle, &new.bundle)
             .map_err(convert::config_conflict_status)?;
@@ -142,7 +144,14 @@ fn check_and_store(
         )
         .map_err(convert::config_conflict_status)?;
     }
-    let diff = diff(current.as_deref(), &new);
+    let mut diff = diff(current.as_deref(), &new);
+    if let Some((used, submitted)) = new.bundle.secrets.as_ref().zip(submitted_secrets) {
+        for kind in used.keys_retired_in(&submitted) {
+            diff += &format!(
+                "# warning: a rotation has replaced this config's {kind}; the machine keeps the new key\n"
+            );
+        }
+    }
     let changed = current.as_ref().is_none_or(|c| c.text.expose() != new.text);
     let active_generation = current.as_ref().map_or(0, |c| c.generation.number);
     // Identical text is a no-op only if it is active, confirmed and the newest generation.
@@ -210,7 +219,11 @@ fn parse_mode(request: &v1::ApplyConfigRequest) -> Result<ActivationMode, Status
 
 /// Adds the active secrets to a config that has none, so that users need not send secrets with
 /// every change. The ledger always stores the complete text.
-fn inherit_secrets(current: &ConfigEntry, new: &mut ConfigSubmission) -> Result<(), Status> {
+fn inherit_secrets(
+    ledger: &Ledger,
+    current: &ConfigEntry,
+    new: &mut ConfigSubmission,
+) -> Result<(), Status> {
     if new.bundle.secrets.is_some() || current.bundle.secrets.is_none() {
         return Ok(());
     }
@@ -222,7 +235,8 @@ fn inherit_secrets(current: &ConfigEntry, new: &mut ConfigSubmission) -> Result<
             "---\n"
         };
         let text = format!("{}\n{marker}{document}", new.text.trim_end());
-        let bundle = machine_config::parse_and_validate(text.as_bytes()).ok()?;
+        let mut bundle = machine_config::parse_and_validate(text.as_bytes()).ok()?;
+        ledger.apply_key_rotation(&mut bundle);
         let same = bundle.secrets == current.bundle.secrets;
         (same && bundle.config == new.bundle.config).then_some((text, bundle))
     });

@@ -168,6 +168,12 @@ pub trait SystemDiskControl: Send + Sync {
     fn request_disk_replacement(&self, serial_or_wwn: &str) -> Result<(), NodeError>;
 }
 
+/// Reports whether the machine's components have picked up rotated keys.
+pub trait KeyRotationControl: Send + Sync {
+    /// Describes the first component that does not run with the current Kubernetes and etcd keys.
+    fn component_with_outdated_keys(&self) -> BoxFuture<'_, Option<String>>;
+}
+
 /// Combines all the traits through which API handlers control the machine.
 pub trait NodeControl:
     SystemdServiceControl
@@ -177,6 +183,7 @@ pub trait NodeControl:
     + BootstrapTokenControl
     + OsUpgradeControl
     + MinorUpgradePreflight
+    + KeyRotationControl
     + ResetControl
     + SystemDiskControl
 {
@@ -190,6 +197,7 @@ impl<
         + BootstrapTokenControl
         + OsUpgradeControl
         + MinorUpgradePreflight
+        + KeyRotationControl
         + ResetControl
         + SystemDiskControl,
 > NodeControl for T

@@ -114,9 +114,11 @@ pub fn ledger_error_status(error: &LedgerError) -> Status {
         }
         LedgerError::Stale { .. } => Status::aborted(message),
         LedgerError::Missing(_) => Status::not_found(message),
-        LedgerError::NoTry | LedgerError::OtherTry { .. } | LedgerError::Bootstrapped { .. } => {
-            Status::failed_precondition(message)
-        }
+        LedgerError::NoTry
+        | LedgerError::OtherTry { .. }
+        | LedgerError::Bootstrapped { .. }
+        | LedgerError::KeyRotation(_)
+        | LedgerError::KeyRotationUnreadable { .. } => Status::failed_precondition(message),
     }
 }
 

@@ -54,8 +54,8 @@ pub(super) fn generate_kubeconfig(
         .secrets
         .as_ref()
         .and_then(|secrets| secrets.kubernetes_ca.as_ref());
-    let (certificate, key) = pair
-        .and_then(|pair| Some((pair.certificate.as_str(), pair.key.as_ref()?)))
+    let (ca, key) = pair
+        .and_then(|pair| Some((pair, pair.key.as_ref()?)))
         .ok_or_else(|| {
             Status::failed_precondition(
                 "cannot generate a kubeconfig: this machine does not have the private key of the Kubernetes CA",
@@ -77,13 +77,14 @@ pub(super) fn generate_kubeconfig(
         ips: [].into(),
         lifetime,
     };
-    let issued = CertificateAuthority::from_pem(CaKind::Kubernetes, certificate, key)
+    let issued = CertificateAuthority::from_pem(CaKind::Kubernetes, &ca.issuing_certificate, key)
+        .map(|authority| authority.with_cross_certificates(&ca.history.cross_certificates))
         .and_then(|authority| authority.issue(&request, now))
         .map_err(|e| Status::internal(machine_node::error::format_error_chain(&e)))?;
     Ok(machine_plan::render::client_cert_kubeconfig(
         config.cluster_name(),
         &config.control_plane_endpoint().url(),
-        certificate,
+        ca.trust_bundle().as_pem(),
         ADMIN_USER,
         &issued.certificate_pem,
         &issued.key,

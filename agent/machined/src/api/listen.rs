@@ -20,7 +20,7 @@ use tonic::transport::server::Connected;
 
 use super::peer::{Peer, PeerIdentity, TLS_EXPORTER_LABEL, TLS_EXPORTER_LENGTH};
 use super::revocation::ClientRevocations;
-use super::tls::ServerTls;
+use super::tls::{ClientCaWatch, ServerTls};
 
 /// Timeout for a TLS handshake. An emulated guest needs about a second.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,6 +75,7 @@ pub(super) async fn accept_connections(
             );
             continue;
         };
+        let client_cas = tls.watch_client_cas();
         let acceptor = TlsAcceptor::from(tls.current_config());
         let (ready, kill, revocations) = (ready.clone(), kill.clone(), revocations.clone());
         tokio::spawn(async move {
@@ -97,6 +98,7 @@ pub(super) async fn accept_connections(
                             peer,
                             slot,
                             revocations,
+                            client_cas,
                             kill,
                         )))
                         .await;
@@ -155,17 +157,20 @@ impl ClientConnection {
         peer: Peer,
         slot: ConnectionSlot,
         revocations: ClientRevocations,
+        client_cas: ClientCaWatch,
         kill: CancellationToken,
     ) -> Self {
         let (watched, not_after) = (peer.clone(), peer.identity().map(|one| one.not_after));
         let evicted = slot.evicted.clone();
         let revoked = revocations.wait_until_revoked(peer.clone());
+        let retired = client_cas.wait_until_retired(peer.certificate_pem().to_owned());
         let end = Box::pin(async move {
             tokio::select! {
                 () = kill.cancelled_owned() => "the connection was closed because the machine API server stopped",
                 () = authentication_timed_out(watched) => "the machine API connection was closed because the client did not authenticate in time",
                 () = certificate_expired(not_after) => "the machine API connection was closed because the client's certificate has expired",
                 () = revoked => "the machine API connection was closed because the client's certificate has been revoked",
+                () = retired => "the machine API connection was closed because the CA of the client's certificate has been retired",
                 () = evicted.cancelled_owned() => "the machine API connection was closed to free a connection slot for other clients",
             }
         });

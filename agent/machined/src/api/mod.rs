@@ -15,6 +15,7 @@ mod document;
 pub mod enrolment;
 mod etcd;
 mod events;
+mod key_rotation;
 mod kubeconfig;
 mod limited;
 mod listen;

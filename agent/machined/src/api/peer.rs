@@ -34,6 +34,8 @@ pub struct PeerIdentity {
     pub not_before: i64,
     /// When the certificate expires, in Unix seconds.
     pub not_after: i64,
+    /// The certificate itself, in PEM format.
+    pub certificate_pem: String,
 }
 
 /// The subject alternative names in a machine's certificate.
@@ -62,6 +64,10 @@ impl PeerIdentity {
             }),
             not_before: facts.not_before,
             not_after: facts.not_after,
+            certificate_pem: format!(
+                "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+                data_encoding::BASE64.encode(certificate)
+            ),
             name: Some(name).filter(|name| !name.is_empty())?,
         })
     }
@@ -103,6 +109,11 @@ impl Peer {
     /// code.
     pub fn identity(&self) -> Option<&PeerIdentity> {
         self.0.identity.as_ref()
+    }
+
+    /// Returns the client's certificate, or an empty string if the client has none.
+    pub fn certificate_pem(&self) -> &str {
+        self.identity().map_or("", |own| &own.certificate_pem)
     }
 
     /// Returns the exported TLS keying material, which only the two ends of this connection know.

@@ -2,12 +2,15 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use machine_pki::{CaKind, CertificateAuthority, LeafCertificateSpec, Secret, TlsUsage};
+use machine_pki::{
+    CaKind, CertificateAuthority, LeafCertificateSpec, Secret, TlsUsage, TrustBundle,
+};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::watch;
 
 use super::validity::ClockSkewReportingCertVerifier;
 use crate::status::StatusBoard;
@@ -37,7 +40,7 @@ pub struct ServerCredentials {
     pub certificate_pem: String,
     /// The private key of the server certificate.
     pub key: Secret,
-    /// The CA that must have issued client certificates. If `None`, clients are not asked for a
+    /// The CAs that may have issued client certificates. If `None`, clients are not asked for a
     /// certificate; only enrolment by code does that.
     pub client_ca_pem: Option<String>,
 }
@@ -63,6 +66,10 @@ impl ServerCredentials {
             key: issued.key,
             client_ca_pem: None,
         })
+    }
+
+    fn client_cas(&self) -> TrustBundle {
+        TrustBundle::from_pem(self.client_ca_pem.as_deref())
     }
 
     fn server_config(&self, board: &Arc<StatusBoard>) -> Result<ServerConfig, TlsError> {
@@ -103,9 +110,10 @@ const ENROLMENT_CERT_LIFETIME: std::time::Duration =
     std::time::Duration::from_secs(365 * 24 * 3600);
 
 /// The server's replaceable TLS configuration. Each handshake uses the current configuration;
-/// established connections are not affected by a change.
+/// an established connection is affected only if its client's CA is no longer trusted.
 pub struct ServerTls {
     config: RwLock<Arc<ServerConfig>>,
+    client_cas: watch::Sender<TrustBundle>,
     board: Arc<StatusBoard>,
 }
 
@@ -114,18 +122,54 @@ impl ServerTls {
     /// machine's clock is wrong, a condition is set on `board`.
     pub fn new(credentials: &ServerCredentials, board: Arc<StatusBoard>) -> Result<Self, TlsError> {
         let config = RwLock::new(Arc::new(credentials.server_config(&board)?));
-        Ok(Self { config, board })
+        Ok(Self {
+            config,
+            client_cas: watch::Sender::new(credentials.client_cas()),
+            board,
+        })
     }
 
     /// Replaces the credentials for new connections. On error, the old credentials stay in use.
     pub fn replace_credentials(&self, credentials: &ServerCredentials) -> Result<(), TlsError> {
         let fresh = Arc::new(credentials.server_config(&self.board)?);
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+        self.client_cas.send_replace(credentials.client_cas());
         Ok(())
+    }
+
+    /// Starts watching for the removal of a client CA. Call this before [`Self::current_config`].
+    pub(super) fn watch_client_cas(&self) -> ClientCaWatch {
+        let current = self.client_cas.subscribe();
+        let at_handshake = current.borrow().clone();
+        ClientCaWatch {
+            at_handshake,
+            current,
+        }
     }
 
     pub(super) fn current_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The client CAs with which one connection was accepted, and those that the server trusts now.
+pub(super) struct ClientCaWatch {
+    at_handshake: TrustBundle,
+    current: watch::Receiver<TrustBundle>,
+}
+
+impl ClientCaWatch {
+    /// Returns once a CA has been removed, unless a remaining CA issued the client's certificate.
+    pub(super) async fn wait_until_retired(mut self, certificate_pem: String) {
+        let is_retired = |current: &TrustBundle| {
+            *current != self.at_handshake
+                && !(self.at_handshake.without(&current.fingerprints()).as_pem()).is_empty()
+                && !current.has_issued(&certificate_pem)
+        };
+        let has_stopped = self.current.wait_for(is_retired).await.is_err();
+        if has_stopped {
+            std::future::pending::<()>().await;
+        }
     }
 }
 

@@ -150,7 +150,7 @@ fn require_control_plane(bundle: &ConfigBundle) -> Result<(), Status> {
 fn ca_hashes(bundle: &ConfigBundle) -> Result<Vec<String>, Status> {
     let secrets = bundle.secrets.as_ref();
     let ca = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
-    let pem = ca.map(|ca| ca.certificate.as_str());
+    let pem = ca.map(|ca| ca.trust_bundle());
     let pem = pem.ok_or_else(|| {
         Status::failed_precondition(
             "cannot create a bootstrap token: this machine does not have the cluster's Kubernetes CA in its secrets",
@@ -161,7 +161,7 @@ fn ca_hashes(bundle: &ConfigBundle) -> Result<Vec<String>, Status> {
             "cannot create a bootstrap token: cannot parse the Kubernetes CA certificate",
         )
     };
-    CertificateDer::pem_slice_iter(pem.as_bytes())
+    CertificateDer::pem_slice_iter(pem.as_pem().as_bytes())
         .map(|certificate| {
             let certificate = certificate.map_err(|_| unreadable())?;
             let facts = inspect_certificate_der(&certificate).map_err(|_| unreadable())?;

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::Context;
-use machine_config::{ClusterSecrets, WorkerCertAndKey};
+use machine_config::{CaCertAndOptionalKey, ClusterSecrets, WorkerCertAndKey};
 use machine_node::durable;
-use machine_node::kube::kubelet;
+use machine_node::kube::{kubelet, kubelet_rotation};
 use machine_node::ledger::ConfigEntry;
 use machine_node::pki::signer::{self, MachineConnection};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{
-    Secret, inspect_certificate, is_issued_by, is_within_validity_period, key_matches_certificate,
+    Secret, inspect_certificate, is_within_validity_period, key_matches_certificate,
 };
 use machined_proto::v1::CertificatePurpose;
 
@@ -34,7 +34,7 @@ pub(super) fn initial_credentials(
     match select_identity(entry, secrets, identity_file, SystemTime::now()) {
         Some(identity) => Ok(credentials(secrets, identity.certificate, identity.key)),
         None => Ok(ServerCredentials {
-            client_ca_pem: Some(secrets.machine_ca.certificate.clone()),
+            client_ca_pem: Some(secrets.machine_ca.trust_bundle().as_pem().to_owned()),
             ..ServerCredentials::temporary_for_enrolment(SystemTime::now())?
         }),
     }
@@ -52,18 +52,25 @@ pub(super) async fn fetch_kubelet_certificate(
     let name = entry.bundle.config.hostname().as_str();
     let signed =
         signer::request_certificate(&connection, name, CertificatePurpose::KubeletClient).await?;
-    kubelet::install_client_certificate(pki_dir, name, &signed, SystemTime::now()).with_context(
-        || {
-            format!(
-                "cannot write kubelet's client certificate to {}",
-                pki_dir.display()
-            )
-        },
-    )
+    let secrets = secrets(entry)?;
+    if let Some(ca) = &secrets.kubernetes_ca {
+        ensure_from_current_ca(ca, &signed, &connection)?;
+    }
+    let installed = if kubelet_rotation::outdated_certificates(pki_dir, Some(secrets)).client {
+        kubelet::replace_client_certificate(pki_dir, &signed, SystemTime::now())
+    } else {
+        kubelet::install_client_certificate(pki_dir, name, &signed, SystemTime::now())
+    };
+    installed.with_context(|| {
+        format!(
+            "cannot write kubelet's client certificate to {}",
+            pki_dir.display()
+        )
+    })
 }
 
 /// Requests a short-lived server certificate from a control plane. Also renews the worker's
-/// identity if it is a month old or came from enrolment, so that the machine can be powered off for
+/// identity if it is a month old, came from enrolment or is from a replaced CA, so that the machine can be powered off for
 /// eleven months.
 pub(super) async fn fetch_server_cert_and_renew_identity(
     entry: &ConfigEntry,
@@ -76,10 +83,12 @@ pub(super) async fn fetch_server_cert_and_renew_identity(
     let name = config.hostname().as_str();
     if secrets.machine_identity.as_ref() == Some(&identity)
         || is_due_for_renewal(&identity.certificate, now)
+        || (secrets.machine_ca).is_from_previous_ca(&identity.certificate)
     {
         let fresh =
             signer::request_certificate(&connection, name, CertificatePurpose::MachineIdentity)
                 .await?;
+        ensure_from_current_ca(&secrets.machine_ca, &fresh, &connection)?;
         if is_valid_for_machine(&fresh, secrets, name) {
             store_identity(identity_file, &fresh)?;
         }
@@ -91,7 +100,21 @@ pub(super) async fn fetch_server_cert_and_renew_identity(
         "control plane {} returned a machine API certificate that is not valid for this worker",
         connection.address
     );
+    ensure_from_current_ca(&secrets.machine_ca, &fresh, &connection)?;
     Ok(credentials(secrets, fresh.certificate, fresh.key))
+}
+
+fn ensure_from_current_ca(
+    ca: &CaCertAndOptionalKey,
+    signed: &WorkerCertAndKey,
+    connection: &MachineConnection,
+) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !ca.is_from_previous_ca(&signed.certificate),
+        "control plane {} still signs with the CA that is being replaced",
+        connection.address
+    );
+    Ok(())
 }
 
 async fn connect(
@@ -139,7 +162,10 @@ fn select_identity(
 }
 
 fn is_valid_for_machine(identity: &WorkerCertAndKey, secrets: &ClusterSecrets, name: &str) -> bool {
-    is_issued_by(&identity.certificate, &secrets.machine_ca.certificate)
+    secrets
+        .machine_ca
+        .trust_bundle()
+        .is_root_of_chain(&identity.certificate)
         && key_matches_certificate(&identity.certificate, &identity.key)
         && inspect_certificate(&identity.certificate).is_ok_and(|facts| facts.common_name == name)
 }

@@ -355,7 +355,6 @@ impl RealNodeControl {
         let membership = self.ledger.etcd_membership().ok().flatten();
         let secrets = entry.bundle.secrets.as_ref();
         let ca = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
-        let ca = ca.and_then(|pair| machine_pki::inspect_certificate(&pair.certificate).ok());
         Ok(EtcdRecoveryContext {
             name: config.hostname().to_string(),
             peer_url,
@@ -366,7 +365,9 @@ impl RealNodeControl {
             endpoint_responds,
             has_remote_api_servers: !config.role().is_kubernetes_node(),
             bootstrapping: self.ledger.is_bootstrapping(),
-            ca_key_digest: ca.map(|facts| facts.spki_sha256),
+            ca_key_digest: ca
+                .and_then(|ca| machine_pki::certificate_fingerprint(&ca.issuing_certificate)),
+            retired_ca_key_digests: ca.map(|ca| ca.history.retired.clone()).unwrap_or_default(),
         })
     }
 }

@@ -12,7 +12,7 @@ use machine_node::upgrade::rollout::record::{self, RecordError};
 use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
 use machine_plan::rollout::{
     MachineAndNodeList, MachineProgress, RequestOutcome, Rollout, RolloutEffect,
-    RolloutObservation, RolloutPassPlan, RolloutStep, plan_rollout_pass,
+    RolloutObservation, RolloutPassPlan, RolloutStep, RotationStep, plan_rollout_pass,
 };
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,6 +25,10 @@ const NODE_LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for listing the nodes and for reading the gates. A pass must end well before another
 /// control plane would take over as leader.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The timeout for the gate of a key rotation's pass. It exceeds the timeout for one machine, so
+/// that an unreachable machine is named.
+const ROTATION_GATE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay before staging the release again on a machine where staging failed. The machine may
 /// still be writing a release from the previous leader.
@@ -41,6 +45,8 @@ pub(super) struct RolloutLeaderState {
     preparing: BTreeMap<String, AbortOnDropHandle<RequestOutcome>>,
     /// The machines' responses that are not in the rollout record yet.
     outcomes: BTreeMap<String, RequestOutcome>,
+    /// The last pass of a key rotation whose gate this leader has found open.
+    open_rotation_gate: Option<RotationStep>,
 }
 
 impl RolloutLeaderState {
@@ -52,6 +58,7 @@ impl RolloutLeaderState {
             last_node_list: None,
             preparing: BTreeMap::new(),
             outcomes: BTreeMap::new(),
+            open_rotation_gate: None,
         }
     }
 
@@ -86,7 +93,7 @@ impl RolloutLeaderState {
             (
                 machine.name.clone(),
                 machines
-                    .query_status(machine, !before.steps.is_empty())
+                    .query_status(machine, before)
                     .await
                     .map_err(|e| e.to_string()),
             )
@@ -134,10 +141,25 @@ impl RolloutLeaderState {
                     QUERY_TIMEOUT.as_secs()
                 ))
             };
-            observed.gates = Some(gates.map_or_else(
+            let mut gates = gates.map_or_else(
                 |_| timed_out(),
                 |checked| checked.map_err(|e| e.to_string()),
-            ));
+            );
+            if let (Ok(()), Some(step)) = (&gates, next.rotation_gate)
+                && self.open_rotation_gate != Some(step)
+            {
+                let check = Box::pin(rollouts.check_rotation_gate(client, machines, step));
+                gates = timeout(ROTATION_GATE_TIMEOUT, check)
+                    .await
+                    .unwrap_or_else(|_| {
+                        Err(format!(
+                            "timed out querying all machines before the {} pass",
+                            step.pass
+                        ))
+                    });
+                self.open_rotation_gate = gates.is_ok().then_some(step);
+            }
+            observed.gates = Some(gates);
             next = plan_rollout_pass(before, &observed);
         }
         next.rollout.looked_ms = now_ms();
@@ -244,6 +266,7 @@ async fn prepare_machine(
         (RolloutStep::OsUpgrade(_), None) => RequestOutcome::TransientFailure(
             "cannot stage the OS release: the rollout leader does not have the release in its cache".to_owned(),
         ),
+        (RolloutStep::KeyRotation(_), _) => RequestOutcome::Prepared(generation),
         (RolloutStep::MinorUpgrade(upgrade), _) => {
             machines
                 .prepare_minor_upgrade(&machine, upgrade, generation)
@@ -265,6 +288,7 @@ async fn start_action(
 ) -> RequestOutcome {
     match step {
         RolloutStep::OsUpgrade(_) => machines.request_upgrade(machine, rollout).await,
+        RolloutStep::KeyRotation(step) => machines.request_rotation_pass(machine, step).await,
         RolloutStep::MinorUpgrade(upgrade) => {
             machines
                 .request_minor_upgrade(machine, upgrade, &rollout.options)

@@ -38,7 +38,7 @@ pub enum RolloutStartOutcome {
     AlreadyOpen(Rollout),
 }
 
-fn to_status(error: RecordError) -> Status {
+pub(super) fn to_status(error: RecordError) -> Status {
     match error {
         RecordError::Changed => Status::aborted(
             "another rollout was started in the meantime: see machinectl rollout status",
@@ -49,7 +49,8 @@ fn to_status(error: RecordError) -> Status {
 }
 
 impl RolloutController {
-    fn control_plane_client(&self) -> Result<(Arc<ConfigEntry>, KubeClient), Status> {
+    /// Returns the active config and a client for the local API server. Fails on other roles.
+    pub fn control_plane_client(&self) -> Result<(Arc<ConfigEntry>, KubeClient), Status> {
         let entry = self
             .ledger
             .active_config()
@@ -194,7 +195,7 @@ impl RolloutController {
         }
     }
 
-    async fn write_new(
+    pub(super) async fn write_new(
         &self,
         client: &KubeClient,
         rollout: Rollout,
@@ -223,10 +224,12 @@ impl RolloutController {
             let now = record::read_rollout_record(client)
                 .await
                 .map_err(to_status)?;
-            if let Some(why) = now
-                .as_ref()
-                .and_then(|now| now.rollout.reason_new_rollout_is_blocked())
-            {
+            let is_blocked = if rollout.rotates_keys() {
+                Rollout::reason_key_rotation_is_blocked
+            } else {
+                Rollout::reason_new_rollout_is_blocked
+            };
+            if let Some(why) = now.as_ref().and_then(|now| is_blocked(&now.rollout)) {
                 return Ok(RolloutStartOutcome::Refused(vec![why]));
             }
             if started_ms(&now) != started_ms(&before) {
@@ -285,6 +288,18 @@ async fn extended_gate_problems(
     problems.into_iter().map(explain).collect()
 }
 
+/// Returns the reasons why a `--wait-for` gate would always or never be open.
+pub(super) async fn gate_problems(client: &KubeClient, options: &RolloutSettings) -> Vec<String> {
+    let mut problems = Vec::new();
+    for gate in &options.gates {
+        let mistake = gate.describe_always_open_mistake();
+        problems.extend(mistake.map(|why| format!("--wait-for '{gate}': {why}")));
+        let checked = cluster::gate_closed_reason(client, gate).await;
+        problems.extend(checked.err().map(|e| e.to_string()));
+    }
+    problems
+}
+
 /// Runs the preflight checks for a new rollout. Returns the record that would be written, and the
 /// messages of the checks that failed.
 async fn run_preflight_checks(
@@ -317,18 +332,7 @@ async fn run_preflight_checks(
         .collect()
         .await;
     let mut refused = extended_gate_problems(&machines, &listing, &request.options).await;
-    for gate in &request.options.gates {
-        refused.extend(
-            gate.describe_always_open_mistake()
-                .map(|why| format!("--wait-for '{gate}': {why}")),
-        );
-        refused.extend(
-            cluster::gate_closed_reason(client, gate)
-                .await
-                .err()
-                .map(|e| e.to_string()),
-        );
-    }
+    refused.extend(gate_problems(client, &request.options).await);
     Ok(
         match Rollout::create_after_preflight(
             request,

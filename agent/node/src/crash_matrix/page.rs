@@ -283,7 +283,7 @@ const DUPLICATE_BOOT_ENTRY: Test = test(
 
 /// The operations and boot changes, each with what must hold after a crash at any step, and its
 /// tests.
-const OPERATIONS: [(&str, &str, &[Test]); 17] = [
+const OPERATIONS: [(&str, &str, &[Test]); 18] = [
     (
         "reboot, shutdown",
         "killed: the operation resumes; power cut: the operation ends, and the machine does not reboot twice",
@@ -400,6 +400,14 @@ const OPERATIONS: [(&str, &str, &[Test]); 17] = [
         &[test(
             "agent/node/src/crash_matrix/minors.rs",
             "pinned_minor_versions_and_their_backup_survive_a_crash_at_any_step",
+        )],
+    ),
+    (
+        "stage new CAs and keys, or enter a pass of their rotation",
+        "killed or power cut: the machine is in the old pass or in the new pass; once the request is acknowledged, in the new pass. The files and restarts of a pass are planned actions",
+        &[test(
+            "agent/node/src/crash_matrix/key_rotation.rs",
+            "key_rotation_state_and_its_copy_survive_a_crash_at_any_step",
         )],
     ),
     (

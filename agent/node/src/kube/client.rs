@@ -104,6 +104,11 @@ impl KubeClient {
         parse_body(&self.execute(Method::GET, path, None).await?)
     }
 
+    /// Sends a GET request and returns the response's body.
+    pub async fn get_bytes(&self, path: &str) -> Result<Bytes, KubeError> {
+        self.execute(Method::GET, path, None).await
+    }
+
     /// Sends a GET request and checks only that the status is successful.
     pub async fn check_get_succeeds(&self, path: &str) -> Result<(), KubeError> {
         self.execute(Method::GET, path, None).await.map(drop)

@@ -159,8 +159,9 @@ pub(crate) fn anonymous_client(
     secrets: &ClusterSecrets,
 ) -> Option<KubeClient> {
     let endpoint = config.control_plane_endpoint();
-    let ca_pem = &secrets.kubernetes_ca.as_ref()?.certificate;
-    let connector = ApiServerConnector::new(endpoint.host(), endpoint.port(), ca_pem, None);
+    let trusted = secrets.kubernetes_ca.as_ref()?.trust_bundle();
+    let connector =
+        ApiServerConnector::new(endpoint.host(), endpoint.port(), trusted.as_pem(), None);
     connector.ok().map(KubeClient::new)
 }
 

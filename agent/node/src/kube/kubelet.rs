@@ -19,8 +19,8 @@ use crate::{NodeError, files};
 pub const KUBELET_UNIT: &str = "kubelet.service";
 /// The directory in which kubelet stores its certificates.
 pub const KUBELET_PKI_DIR: &str = "/var/lib/kubelet/pki";
-const CLIENT_CERT_LINK: &str = "kubelet-client-current.pem";
-const SERVING_CERT_LINK: &str = "kubelet-server-current.pem";
+pub(super) const CLIENT_CERT_LINK: &str = "kubelet-client-current.pem";
+pub(super) const SERVING_CERT_LINK: &str = "kubelet-server-current.pem";
 
 /// Tracks failed requests to a control plane for kubelet's client certificate. A failure counts
 /// only if the request started after the cluster's endpoint first responded.
@@ -147,27 +147,44 @@ pub fn schedule_restart() -> Result<(), NodeError> {
     }
 }
 
-/// Installs a client certificate, unless kubelet has obtained one in the meantime. A power cut
-/// before the symlink is updated only leaves an unused file.
+/// Installs a client certificate, unless kubelet has obtained one in the meantime.
 pub fn install_client_certificate(
     folder: &Path,
     node: &str,
     identity: &WorkerCertAndKey,
     now: SystemTime,
 ) -> io::Result<()> {
+    if has_valid_client_certificate(folder, node, now) {
+        return Ok(());
+    }
+    replace_client_certificate(folder, identity, now)
+}
+
+/// Installs a client certificate in place of the current one. A running kubelet keeps using the
+/// certificate that it has loaded.
+pub fn replace_client_certificate(
+    folder: &Path,
+    identity: &WorkerCertAndKey,
+    now: SystemTime,
+) -> io::Result<()> {
+    store_certificate(folder, CLIENT_CERT_LINK, identity, now)
+}
+
+/// Writes a certificate and its key to a new file, and points the symlink `link` at that file. A
+/// power cut before the symlink is updated only leaves an unused file.
+pub(super) fn store_certificate(
+    folder: &Path,
+    link: &str,
+    identity: &WorkerCertAndKey,
+    now: SystemTime,
+) -> io::Result<()> {
     durable::make_directories(folder)?;
     let moment = jiff::Timestamp::try_from(now).map_err(io::Error::other)?;
-    let file = folder.join(
-        moment
-            .strftime("kubelet-client-%Y-%m-%d-%H-%M-%S.pem")
-            .to_string(),
-    );
+    let moment = moment.strftime("%Y-%m-%d-%H-%M-%S").to_string();
+    let file = folder.join(link.replace("current", &moment));
     let text = Secret::new(format!("{}{}", identity.certificate, identity.key.expose()));
     durable::write_atomically(&file, text.expose().as_bytes(), 0o600)?;
-    if has_valid_client_certificate(folder, node, now) {
-        return std::fs::remove_file(file);
-    }
-    durable::replace_symlink(&folder.join(CLIENT_CERT_LINK), &file)
+    durable::replace_symlink(&folder.join(link), &file)
 }
 
 #[cfg(test)]

@@ -45,14 +45,6 @@ pub(crate) fn has_static_pod_started_from_manifest(
     desired: &RenderedFile,
 ) -> bool {
     let written = std::fs::read_to_string(&desired.path).unwrap_or_default();
-    let uid = |line: &str| {
-        Some(
-            line.trim()
-                .strip_prefix("uid: ")?
-                .trim_matches('"')
-                .to_owned(),
-        )
-    };
     // Ignore the UID, which changes whenever the pod's certificate is reissued.
     let without_uid = |text: &str| {
         text.lines()
@@ -60,12 +52,21 @@ pub(crate) fn has_static_pod_started_from_manifest(
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    let started = |uid: String| {
+    without_uid(&written) == without_uid(desired.content.expose())
+        && has_static_pod_started(logs, name, hostname, &desired.path)
+}
+
+/// Whether kubelet has started a container for the manifest that is now at `path`.
+pub(crate) fn has_static_pod_started(logs: &str, name: &str, hostname: &str, path: &str) -> bool {
+    let written = std::fs::read_to_string(path).unwrap_or_default();
+    written.lines().find_map(uid).is_some_and(|uid| {
         let folder = Path::new(logs).join(format!("kube-system_{name}-{hostname}_{uid}/{name}"));
         std::fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some())
-    };
-    without_uid(&written) == without_uid(desired.content.expose())
-        && written.lines().find_map(uid).is_some_and(started)
+    })
+}
+
+fn uid(line: &str) -> Option<&str> {
+    Some(line.trim().strip_prefix("uid: ")?.trim_matches('"'))
 }
 
 // A changed manifest creates a new pod with its own log directory, so use the newest directory.

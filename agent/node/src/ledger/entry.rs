@@ -94,7 +94,8 @@ pub struct ConfigEntry {
     pub generation: GenerationMetadata,
     /// The config's YAML text as it was accepted. It may contain secrets.
     pub text: Secret,
-    /// The parsed config, with its versions resolved for the running image.
+    /// The parsed config, with its versions resolved for the running image, and with the keys of the
+    /// machine's current rotation pass.
     pub bundle: ConfigBundle,
     /// The SHA-256 digest of `text`, in hexadecimal.
     pub digest: String,
@@ -193,7 +194,9 @@ pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
     let (mut entries, mut unreadable, mut newest) = (Vec::new(), Vec::new(), 0);
     for item in std::fs::read_dir(directory).map_err(io_error("list", directory))? {
         let path = item.map_err(io_error("list", directory))?.path();
-        if path.extension().is_none_or(|e| e != "generation") {
+        if path.extension().is_none_or(|e| e != "generation")
+            || path.ends_with(super::key_rotation::MARKER_FILE)
+        {
             continue;
         }
         let number = path

@@ -7,10 +7,10 @@ use std::time::SystemTime;
 
 use machine_plan::action::Action;
 use machine_plan::drain::DrainLimits;
-use machine_plan::render::STATIC_POD_DIR;
+use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, STATIC_POD_DIR};
 
 use crate::host::image;
-use crate::kube::{drain, kubelet};
+use crate::kube::{KUBELET_KUBECONFIG, drain, kubelet, kubelet_rotation};
 use crate::ledger::ConfigEntry;
 use crate::network::{links, routes};
 use crate::paths::{per_boot_note_path, unit_note_path};
@@ -212,16 +212,20 @@ impl Node {
     }
 }
 
-/// Removes files that would prevent the unit from starting.
+/// Removes or replaces files that would prevent the unit from working.
 fn prepare_unit_start(unit: &str, entry: &ConfigEntry) -> Result<(), NodeError> {
-    match unit {
-        kubelet::KUBELET_UNIT => kubelet::remove_unusable_certificates(
-            Path::new(kubelet::KUBELET_PKI_DIR),
-            node_name(entry),
-            SystemTime::now(),
-        ),
-        _ => Ok(()),
+    if unit != kubelet::KUBELET_UNIT {
+        return Ok(());
     }
+    let (folder, now) = (Path::new(kubelet::KUBELET_PKI_DIR), SystemTime::now());
+    kubelet::remove_unusable_certificates(folder, node_name(entry), now)?;
+    let Some(secrets) = &entry.bundle.secrets else {
+        return Ok(());
+    };
+    if Path::new(BOOTSTRAP_KUBECONFIG_PATH).exists() {
+        kubelet_rotation::remove_outdated_kubeconfig(KUBELET_KUBECONFIG, secrets)?;
+    }
+    kubelet_rotation::replace_outdated_certificates(folder, secrets, now)
 }
 
 fn node_name(entry: &ConfigEntry) -> &str {

@@ -70,14 +70,18 @@ impl LeafInspectionCache {
             certificate,
             key,
             server,
+            trusted_cas,
         } = stored;
-        let secrets = bundle.secrets.as_ref();
-        let authority = secrets.and_then(|s| ca_certificate(s, leaf.authority));
+        let ca = bundle.secrets.as_ref().and_then(|s| s.ca(leaf.authority));
+        let authority = ca.map(|ca| ca.issuing_certificate.as_str());
+        let trust_bundle = ca.map(|ca| ca.trust_bundle()).unwrap_or_default();
         let parts = [
             certificate.as_str(),
             key.expose(),
             authority.unwrap_or_default(),
             server.as_deref().unwrap_or_default(),
+            trust_bundle.as_pem(),
+            trusted_cas.as_deref().unwrap_or_default(),
         ];
         let fingerprint = digest_of(&parts);
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -91,6 +95,8 @@ impl LeafInspectionCache {
             facts: inspect_certificate(&certificate)?,
             key_matches: key_matches_certificate(&certificate, &key),
             authority_matches: authority.is_some_and(|ca| is_issued_by(&certificate, ca)),
+            is_from_previous_ca: ca.is_some_and(|ca| ca.is_from_previous_ca(&certificate)),
+            has_outdated_trust_bundle: trusted_cas.is_some_and(|pem| pem != trust_bundle.as_pem()),
             authority_ends: authority
                 .and_then(|ca| inspect_certificate(ca).ok())
                 .map_or(0, |facts| facts.not_after),
@@ -113,6 +119,8 @@ struct StoredLeaf {
     key: Secret,
     /// The API server's URL, if the certificate is in a kubeconfig.
     server: Option<String>,
+    /// The PEM certificates of the trusted CAs, if the certificate is in a kubeconfig.
+    trusted_cas: Option<String>,
 }
 
 fn read_pair(certificate: &str, key: &str) -> Result<StoredLeaf, CertificateError> {
@@ -126,6 +134,7 @@ fn read_pair(certificate: &str, key: &str) -> Result<StoredLeaf, CertificateErro
         certificate: read(certificate)?,
         key: Secret::new(read(key)?),
         server: None,
+        trusted_cas: None,
     })
 }
 
@@ -162,6 +171,7 @@ fn read_kubeconfig(path: &str) -> Result<StoredLeaf, CertificateError> {
         certificate,
         key,
         server: Some(field("/clusters/0/cluster/server")?.to_owned()),
+        trusted_cas: Some(decode("/clusters/0/cluster/certificate-authority-data")?),
     })
 }
 
@@ -194,12 +204,11 @@ pub fn issue_and_write_leaf(
             user,
             cluster,
         } => {
-            // Embed the certificate of the CA that has just signed the leaf certificate.
-            let ca = ca_certificate(secrets, leaf.authority).unwrap_or_default();
+            let trusted = secrets.ca(leaf.authority).map(|ca| ca.trust_bundle());
             let text = render::client_cert_kubeconfig(
                 cluster,
                 server,
-                ca,
+                trusted.unwrap_or_default().as_pem(),
                 user,
                 &issued.certificate_pem,
                 &issued.key,
@@ -217,8 +226,8 @@ fn write_file(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
     durable::write_atomically(path, text.as_bytes(), mode)
 }
 
-/// Loads the CA of the given kind for signing. Fails if this machine does not hold the CA's private
-/// key.
+/// Loads the CA of the given kind for signing, with its cross certificates. Fails if this machine
+/// does not hold the CA's private key.
 pub fn load_ca(
     secrets: &ClusterSecrets,
     kind: CaKind,
@@ -229,9 +238,6 @@ pub fn load_ca(
         .key
         .as_ref()
         .ok_or(CertificateError::MissingCaKey { kind })?;
-    CertificateAuthority::from_pem(kind, &pair.certificate, key).map_err(CertificateError::from)
-}
-
-fn ca_certificate(secrets: &ClusterSecrets, kind: CaKind) -> Option<&str> {
-    secrets.ca(kind).map(|pair| pair.certificate.as_str())
+    let ca = CertificateAuthority::from_pem(kind, &pair.issuing_certificate, key)?;
+    Ok(ca.with_cross_certificates(&pair.history.cross_certificates))
 }

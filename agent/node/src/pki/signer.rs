@@ -115,7 +115,9 @@ fn tls_client_config(
     identity: &WorkerCertAndKey,
 ) -> anyhow::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(secrets.machine_ca.certificate.as_bytes()) {
+    for root in
+        CertificateDer::pem_slice_iter(secrets.machine_ca.trust_bundle().as_pem().as_bytes())
+    {
         roots.add(root?)?;
     }
     let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes());

@@ -65,8 +65,12 @@ impl TestCluster {
         let pair = &secrets.machine_ca;
         let key = pair.key.as_ref().unwrap();
         Self {
-            authority: CertificateAuthority::from_pem(CaKind::Machine, &pair.certificate, key)
-                .unwrap(),
+            authority: CertificateAuthority::from_pem(
+                CaKind::Machine,
+                &pair.issuing_certificate,
+                key,
+            )
+            .unwrap(),
             control_plane: node.to_yaml_stream().expose().to_owned(),
             worker,
             config: node.config,

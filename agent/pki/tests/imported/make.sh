@@ -15,6 +15,9 @@ openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out p384-pkcs8.k
 ca p384-pkcs8 /CN=front-proxy-ca
 openssl genpkey -algorithm ED25519 -out ed25519.key
 ca ed25519 /CN=machined-ca
+cp ec-sec1.key no-intermediates.key
+openssl req -x509 -days 36500 -key no-intermediates.key -out no-intermediates.crt -subj /CN=kubernetes \
+    -addext basicConstraints=critical,CA:TRUE,pathlen:0 -addext keyUsage=critical,digitalSignature,keyCertSign
 # What must be refused:
 cp ec-sec1.key two-organizations.key
 ca two-organizations "/O=one/O=two/CN=ca"

@@ -81,6 +81,12 @@ pub struct ObservedLeafCertificate {
     pub key_matches: bool,
     /// Whether the certificate is signed by the desired CA.
     pub authority_matches: bool,
+    /// Whether the certificate is signed by the old CA of a rotation that is in its issue pass.
+    #[serde(skip)]
+    pub is_from_previous_ca: bool,
+    /// Whether the certificate is part of a kubeconfig that trusts other CAs than the machine does.
+    #[serde(skip)]
+    pub has_outdated_trust_bundle: bool,
     /// When the desired CA expires, in Unix seconds.
     pub authority_ends: i64,
     /// The server URL, if the certificate is part of a kubeconfig.

@@ -40,6 +40,9 @@ pub struct ObservedKubernetes {
     /// The state of a worker's kubelet certificate. `Unreadable` means that no control plane signs
     /// the certificate.
     pub kubelet_certificate: Probe<()>,
+    /// Which certificates in kubelet's own store a CA rotation still has to replace.
+    #[serde(skip)]
+    pub outdated_kubelet_certificates: OutdatedKubeletCertificates,
     /// Whether restarting kubelet with the desired config resets the exclusive CPU and memory
     /// assignments of pods.
     pub kubelet_gives_anew: bool,
@@ -62,6 +65,20 @@ pub struct ObservedKubernetes {
     pub renewed: i64,
     /// The container restart counts of the static pods, by name.
     pub static_pods: BTreeMap<String, u32>,
+}
+
+/// The certificates in kubelet's store that are from a replaced CA. kubelet itself renews a
+/// certificate only shortly before it expires.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OutdatedKubeletCertificates {
+    pub client: bool,
+    pub serving: bool,
+}
+
+impl OutdatedKubeletCertificates {
+    pub const fn any(self) -> bool {
+        self.client || self.serving
+    }
 }
 
 /// The host names and IP addresses that a node reports in its status.

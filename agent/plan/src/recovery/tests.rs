@@ -52,6 +52,7 @@ fn preflight(rows: &[(&str, bool)], readable: bool) -> EtcdRecoveryContext {
         has_remote_api_servers: false,
         bootstrapping: false,
         ca_key_digest: Some("ours".to_owned()),
+        retired_ca_key_digests: vec!["retired".to_owned()],
     }
 }
 
@@ -207,4 +208,23 @@ fn error_lists_undecryptable_secrets_and_how_to_fix_them() {
         foreign.contains("does not have: a/1. ") && foreign.contains("unencrypted"),
         "{foreign}"
     );
+}
+
+#[test]
+fn snapshot_from_before_a_ca_rotation_belongs_to_this_cluster() {
+    let context = preflight(&[("cp1", true)], true);
+    for (cas, is_foreign, is_from_before) in [
+        (&["ours"][..], false, false),
+        (&["retired"], false, true),
+        (&["retired", "ours"], false, true),
+        (&["theirs"], true, false),
+    ] {
+        let cas: Vec<_> = cas.iter().map(ToString::to_string).collect();
+        assert_eq!(context.is_from_other_cluster(&cas), is_foreign, "{cas:?}");
+        assert_eq!(
+            context.is_from_before_rotation(&cas),
+            is_from_before,
+            "{cas:?}"
+        );
+    }
 }

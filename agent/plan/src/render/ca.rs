@@ -9,6 +9,9 @@ use crate::files::RenderedFile;
 /// The path of the kubeconfig with which a worker's kubelet requests its first certificate.
 pub const BOOTSTRAP_KUBECONFIG_PATH: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
 
+/// The file in the PKI directory that has only the Kubernetes CA that signs.
+pub(super) const SIGNING_CA_FILE: &str = "ca-signing.crt";
+
 /// Renders the CA files for the machine's role.
 ///
 /// - A control plane gets the certificate and key of every CA that Kubernetes and etcd use, and the
@@ -49,6 +52,12 @@ fn control_plane_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
             ));
         }
     }
+    // The controller manager signs with exactly one certificate, but `ca.crt` has two during a
+    // rotation.
+    files.extend(secrets.kubernetes_ca.iter().map(|ca| {
+        let path = format!("{PKI_DIR}/{SIGNING_CA_FILE}");
+        RenderedFile::world_readable(path, ca.issuing_certificate.as_str())
+    }));
     if let Some(client) = &secrets.external_etcd {
         files.push(RenderedFile::world_readable(
             format!("{PKI_DIR}/etcd/ca.crt"),
@@ -70,7 +79,7 @@ fn control_plane_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
         }
         files.push(RenderedFile::root_only(
             format!("{PKI_DIR}/sa.pub"),
-            account.public.as_str(),
+            account.verification_keys(),
         ));
     }
     files
@@ -85,7 +94,7 @@ fn worker_files(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<Rendere
         let text = bootstrap_kubeconfig(
             config.cluster_name(),
             &kube_api_url_for_node(config),
-            &ca.certificate,
+            ca.trust_bundle().as_pem(),
             token,
         );
         files.push(RenderedFile::secret(BOOTSTRAP_KUBECONFIG_PATH, text));
@@ -100,5 +109,8 @@ fn etcd_machine_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
 }
 
 fn ca_certificate_file(name: &str, pair: &CaCertAndOptionalKey) -> RenderedFile {
-    RenderedFile::world_readable(format!("{PKI_DIR}/{name}.crt"), pair.certificate.as_str())
+    RenderedFile::world_readable(
+        format!("{PKI_DIR}/{name}.crt"),
+        pair.trust_bundle().as_pem(),
+    )
 }

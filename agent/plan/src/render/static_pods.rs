@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use machine_config::{EtcdRunAs, MachineConfig, PathType};
 
 use super::args::{ArgsBuilder, last_value};
+use super::ca::SIGNING_CA_FILE;
 use super::etcd::{
     ETCD_CLIENT_PORT, EtcdStartMode, etcd_manifest_or_env_file, remote_etcd_endpoints,
 };
@@ -218,7 +219,7 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpe
     args.add_default("bind-address", BIND_ADDRESS);
     args.add_default("client-ca-file", pki_path("ca.crt"));
     args.add_default("cluster-name", config.cluster_name());
-    args.add_default("cluster-signing-cert-file", pki_path("ca.crt"));
+    args.add_default("cluster-signing-cert-file", pki_path(SIGNING_CA_FILE));
     args.add_default("cluster-signing-key-file", pki_path("ca.key"));
     args.add_default("controllers", "*,bootstrapsigner,tokencleaner");
     args.add_default_if(

@@ -3,8 +3,8 @@
 
 use super::RolloutStep;
 use super::record::{MachineUpgradeState, Rollout, RolloutPhase, summarize_names};
+use crate::key_rotation::RotationPass;
 use crate::minor_versions::VersionedComponent;
-use crate::release::OsVersion;
 
 /// An operator's command to an existing rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Rollout {
             }
             (_, RolloutPhase::Aborted | RolloutPhase::Done) => {
                 return Err(RolloutCommandError::AlreadyEnded {
-                    version: self.version,
+                    title: self.title(),
                     phase: self.phase,
                 });
             }
@@ -45,7 +45,8 @@ impl Rollout {
                 (RolloutPhase::Paused, format!("requested by {by}"))
             }
             (RolloutControlCommand::Resume { retry }, phase) => {
-                self.retry_or_skip_failed(retry)?;
+                // A machine that a key rotation skips is locked out, so only `--without` skips it.
+                self.retry_or_skip_failed(retry || self.rotates_keys())?;
                 if phase.continues_automatically() {
                     return Ok(self);
                 }
@@ -88,6 +89,9 @@ impl Rollout {
                 entry.state == MachineUpgradeState::Failed && entry.is_worker() == worker
             })
         };
+        if self.rotates_keys() {
+            return self.key_rotation_hint().to_owned();
+        }
         let kubernetes = self.steps.last().and_then(|last| match last {
             RolloutStep::MinorUpgrade(upgrade) if upgrade.part == VersionedComponent::Kubelet => {
                 Some(upgrade)
@@ -121,6 +125,33 @@ impl Rollout {
         }
         .to_owned()
     }
+
+    fn key_rotation_hint(&self) -> &'static str {
+        let ends_with = |pass| matches!(self.steps.last(), Some(RolloutStep::KeyRotation(last)) if last.pass == pass);
+        let has_absent_worker = self
+            .machines
+            .iter()
+            .any(|entry| entry.is_worker() && entry.absent && entry.state.is_queued());
+        match self.phase {
+            RolloutPhase::Done if ends_with(RotationPass::Forget) => {
+                "take a new etcd backup, and recreate installer images, seeds and enrolment bundles"
+            }
+            RolloutPhase::Done if ends_with(RotationPass::Trust) => {
+                "restart all pods, then run machinectl rotate start again"
+            }
+            RolloutPhase::Done => {
+                "give everyone a new context and kubeconfig, then run machinectl rotate finish"
+            }
+            RolloutPhase::Held if has_absent_worker => {
+                "bring the workers back, or give them up by repeating your machinectl rotate command with --without NAME"
+            }
+            RolloutPhase::Stopped | RolloutPhase::Paused => "machinectl rollout resume",
+            RolloutPhase::Aborted => {
+                "the machines keep the passes that they have entered; to continue, repeat your machinectl rotate command"
+            }
+            _ => "",
+        }
+    }
 }
 
 /// Whether the text contains only `--etcd` and `--kubernetes` flags with versions. The text comes
@@ -135,11 +166,8 @@ fn are_version_flags(text: &str) -> bool {
 /// A command is not allowed in the rollout's current state.
 #[derive(Debug, thiserror::Error)]
 pub enum RolloutCommandError {
-    #[error("the rollout of {} is already {}: start a new one with machinectl rollout start", .version, .phase.as_str())]
-    AlreadyEnded {
-        version: OsVersion,
-        phase: RolloutPhase,
-    },
+    #[error("the {title} is already {}: start a new rollout instead", .phase.as_str())]
+    AlreadyEnded { title: String, phase: RolloutPhase },
     #[error(
         "the rollout cannot skip a failed control plane or etcd machine ({machines}): retry it with machinectl rollout resume --retry"
     )]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machine_config::Role;
 
-use super::{MachineProgress, MachineUpgradeState, Rollout};
+use super::{MachineProgress, MachineUpgradeState, Rollout, RotationReport};
 use crate::minor_versions::MinorVersionStatus;
 use crate::release::OsVersion;
 use crate::stages::Stage;
@@ -98,6 +98,8 @@ pub struct MachineStatusReport {
     /// The machine's etcd and Kubernetes minor versions, if they were requested and the agent
     /// reports them.
     pub minors: Option<MinorVersionStatus>,
+    /// The machine's progress in a key rotation, if it was requested and the agent reports it.
+    pub rotation: Option<RotationReport>,
 }
 
 /// The state of a machine's most recent trial boot of a new OS version.

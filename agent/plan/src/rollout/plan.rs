@@ -1,7 +1,10 @@
 //! Plans one reconcile pass of a rollout: updates each machine's progress and chooses the machines
 //! to prepare and upgrade next.
 
+use std::borrow::Cow;
 use std::time::Duration;
+
+use machine_config::RotationScope;
 
 use super::observation::RolloutObservation;
 use super::progress::{self, ProgressContext, ProgressEvent};
@@ -9,6 +12,7 @@ use super::record::{
     MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase, summarize_names,
     truncate_note,
 };
+use super::{RolloutStep, RotationStep};
 
 /// The maximum number of machines on which the release is staged at the same time.
 const MAX_CONCURRENT_PREPARES: usize = 4;
@@ -65,15 +69,19 @@ pub struct RolloutPassPlan {
     pub effects: Vec<RolloutEffect>,
     /// Whether a machine is ready to start, so the caller must check the gates and plan again.
     pub needs_gate_check: bool,
+    /// With `needs_gate_check`, the pass of a key rotation whose gate must be checked as well.
+    pub rotation_gate: Option<RotationStep>,
 }
 
 /// Plans one reconcile pass of a rollout. The function is pure and total: the same record and
 /// observation always give the same plan.
 pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> RolloutPassPlan {
+    let observed = &*without_irrelevant_health(previous, observed);
     let mut plan = RolloutPassPlan {
         rollout: previous.clone(),
         effects: Vec::new(),
         needs_gate_check: false,
+        rotation_gate: None,
     };
     if let Some(listing) = &observed.listing {
         plan.rollout.sync_machine_list(listing);
@@ -92,6 +100,24 @@ pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> R
         (plan.rollout.phase, plan.rollout.message) = (phase, truncate_note(&message));
     }
     plan
+}
+
+/// Ignores the health of Kubernetes on machines that are rotating the machine API's CA. That
+/// rotation restarts nothing, and must also work in a damaged cluster.
+fn without_irrelevant_health<'a>(
+    rollout: &Rollout,
+    observed: &'a RolloutObservation,
+) -> Cow<'a, RolloutObservation> {
+    let mut observed = Cow::Borrowed(observed);
+    for machine in &rollout.machines {
+        if let RolloutStep::KeyRotation(step) = rollout.current_step(machine)
+            && step.scope == RotationScope::MachineApi
+            && let Some(Ok(report)) = observed.to_mut().reports.get_mut(&machine.name)
+        {
+            report.not_ready = None;
+        }
+    }
+    observed
 }
 
 impl RolloutPassPlan {
@@ -114,6 +140,8 @@ impl RolloutPassPlan {
                 version: rollout.version,
                 has_release,
                 step,
+                earlier_steps: (rollout.steps.get(..machine.step.saturating_sub(1)))
+                    .unwrap_or_default(),
                 options: &rollout.options,
                 elapsed_ms: u64::try_from(observed.elapsed.min(MAX_ELAPSED_PER_PASS).as_millis())
                     .unwrap_or(0),
@@ -199,11 +227,16 @@ impl RolloutPassPlan {
     /// Starts the upgrade of every machine that may start, and returns the rollout's new phase and
     /// message.
     fn start_upgrades(&mut self, observed: &RolloutObservation) -> (RolloutPhase, String) {
+        let next_step = self.rollout.next_machine();
+        let rotation_step = match next_step.map(|next| self.rollout.current_step(next)) {
+            Some(RolloutStep::KeyRotation(step)) => Some(step),
+            _ => None,
+        };
         let status = match machines_ready_to_start(&self.rollout, observed) {
             Err(status) => status,
             Ok(next) => match &observed.gates {
-                None if !self.rollout.options.gates.is_empty() => {
-                    self.needs_gate_check = true;
+                None if !self.rollout.options.gates.is_empty() || rotation_step.is_some() => {
+                    (self.needs_gate_check, self.rotation_gate) = (true, rotation_step);
                     (
                         RolloutPhase::Held,
                         "the rollout's --wait-for gates have not been checked yet".to_owned(),
@@ -227,7 +260,12 @@ impl RolloutPassPlan {
             _ => (
                 RolloutPhase::Running,
                 format!(
-                    "upgrading machines: {}",
+                    "{} machines: {}",
+                    if self.rollout.rotates_keys() {
+                        "rotating the keys of"
+                    } else {
+                        "upgrading"
+                    },
                     summarize_names(unavailable.iter().map(|entry| entry.name.as_str()))
                 ),
             ),
@@ -272,6 +310,12 @@ fn machines_ready_to_start(
                 names_where(|entry| entry.state.is_queued()),
                 names_where(|entry| entry.state == MachineUpgradeState::Skipped),
             ) {
+                (absent, _) if !absent.is_empty() && rollout.rotates_keys() => (
+                    RolloutPhase::Held,
+                    format!(
+                        "the pass cannot end until these workers are reachable and healthy: {absent}"
+                    ),
+                ),
                 (absent, _) if !absent.is_empty() => (
                     RolloutPhase::Waiting,
                     format!(
@@ -313,6 +357,7 @@ fn machines_ready_to_start(
         matches!(entry.state, MachineUpgradeState::Prepared { .. })
             && unhealthy_reason(entry).is_none()
             && (next.is_worker() || entry.name == next.name)
+            && (!rollout.rotates_keys() || (entry.step == next.step && entry.role == next.role))
     };
     let ready: Vec<_> = machines
         .iter()
@@ -329,6 +374,10 @@ fn machines_ready_to_start(
     });
     if ready.is_empty() || !(started || pending.is_empty()) {
         return Err(match &observed.release_error {
+            _ if rollout.rotates_keys() => (
+                RolloutPhase::Running,
+                format!("machine {} is next", next.name),
+            ),
             _ if pending.is_empty() => (
                 RolloutPhase::Running,
                 format!("machine {} will be upgraded next", next.name),

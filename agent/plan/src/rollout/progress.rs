@@ -20,6 +20,8 @@ pub(super) struct ProgressContext<'a> {
     /// The upgrade that the rollout is applying to this machine: the OS release, or one component's
     /// minor version.
     pub step: RolloutStep,
+    /// The entries of the rollout's step list that come before `step`.
+    pub earlier_steps: &'a [RolloutStep],
     pub options: &'a RolloutSettings,
     pub elapsed_ms: u64,
     pub aborted: bool,
@@ -122,8 +124,23 @@ pub(super) fn apply_status_report(
         machine.state,
         MachineUpgradeState::Failed | MachineUpgradeState::Skipped
     );
-    // Every later step depends on the OS upgrade.
-    let past_os_upgrade = context.step != RolloutStep::OsUpgrade(context.version);
+    // A machine that was reinstalled during a key rotation repeats the passes that it has lost.
+    let is_lost = |step: &RolloutStep| {
+        matches!(step, RolloutStep::KeyRotation(_))
+            && step.status_on_machine(report) == StepStatus::NotApplied
+    };
+    if let Some(index) = context
+        .earlier_steps
+        .iter()
+        .position(is_lost)
+        .filter(|_| !finished)
+    {
+        machine.step = index + 1;
+        machine.enter_state(MachineUpgradeState::Pending, "");
+        return None;
+    }
+    // Minor version upgrades depend on the OS upgrade.
+    let past_os_upgrade = matches!(context.step, RolloutStep::MinorUpgrade(_));
     if past_os_upgrade && report.running != context.version {
         if finished {
             return None;
@@ -146,6 +163,7 @@ pub(super) fn apply_status_report(
             RolloutStep::MinorUpgrade(upgrade) => {
                 track_minor_upgrade(machine, report, was_absent, upgrade, context)
             }
+            RolloutStep::KeyRotation(_) => track_key_rotation(machine, report, context),
         },
     }
 }
@@ -265,6 +283,25 @@ fn track_minor_upgrade(
                 "the minor version upgrade was rolled back to {}: {why}",
                 upgrade.part.format_version(component.desired)
             )))
+        }
+    }
+}
+
+/// Tracks a machine that has not entered the step's pass. A pass needs no preparation.
+fn track_key_rotation(
+    machine: &mut MachineProgress,
+    report: &MachineStatusReport,
+    context: &ProgressContext<'_>,
+) -> Option<ProgressEvent> {
+    let generation = report.generation;
+    match machine.state {
+        MachineUpgradeState::Failed | MachineUpgradeState::Skipped => None,
+        MachineUpgradeState::Upgrading { .. } => {
+            track_upgrading(machine, generation, false, report, context)
+        }
+        _ => {
+            machine.state = MachineUpgradeState::Prepared { generation };
+            track_prepared(machine, generation, report, context)
         }
     }
 }

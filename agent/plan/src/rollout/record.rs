@@ -11,8 +11,9 @@ use super::{RolloutSettings, RolloutStep};
 use crate::release::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
-/// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades.
-const LATEST_FORMAT: u32 = 2;
+/// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades,
+/// and format 3 adds key rotations.
+const LATEST_FORMAT: u32 = 3;
 
 /// The maximum number of machines in a rollout. With [`MAX_NOTE_BYTES`] of text for each machine,
 /// the record still fits into a ConfigMap.
@@ -125,7 +126,7 @@ pub struct MachineProgress {
     pub(super) retried: bool,
     /// The time and attempts used so far in the current state.
     pub(super) spent: ElapsedTimeAndRetries,
-    /// The step that `state` refers to. 0 is the OS release; 1 is the first minor version upgrade.
+    /// The step that `state` refers to. 0 is the OS release; 1 is the first entry of `steps`.
     #[serde(default)]
     pub(super) step: usize,
 }
@@ -233,7 +234,7 @@ impl MachineUpgradeState {
 }
 
 impl MachineProgress {
-    fn new(listed: &ListedMachine) -> Self {
+    fn new(listed: &ListedMachine, step: usize) -> Self {
         Self {
             name: listed.name.clone(),
             role: listed.role,
@@ -244,7 +245,7 @@ impl MachineProgress {
             absent: false,
             retried: false,
             spent: ElapsedTimeAndRetries::default(),
-            step: 0,
+            step,
         }
     }
 
@@ -285,6 +286,15 @@ impl Rollout {
         }
     }
 
+    /// Returns the rollout's name in messages, such as "rollout of 1.2.0".
+    pub fn title(&self) -> String {
+        if self.rotates_keys() {
+            "key rotation".to_owned()
+        } else {
+            format!("rollout of {}", self.version)
+        }
+    }
+
     /// Whether the rollout still needs a leader, because it has not ended or a machine is still
     /// upgrading.
     pub fn needs_leader(&self) -> bool {
@@ -304,10 +314,15 @@ impl Rollout {
         let next = |entry: &&MachineProgress| {
             entry.is_queued_and_not_absent() || (entry.state.is_queued() && !entry.is_worker())
         };
-        self.machines
-            .iter()
-            .find(next)
-            .filter(|_| self.phase.continues_automatically() || self.phase == RolloutPhase::Paused)
+        let mut queued = self.machines.iter().filter(next);
+        // A machine that joins during a key rotation catches up first, because the gate of each pass
+        // waits for it.
+        let next = if self.rotates_keys() {
+            queued.min_by_key(|entry| entry.step)
+        } else {
+            queued.next()
+        };
+        next.filter(|_| self.phase.continues_automatically() || self.phase == RolloutPhase::Paused)
     }
 
     /// Returns how many workers may be upgrading at the same time. The limit is 1 until the canary
@@ -334,6 +349,8 @@ impl Rollout {
             matches!(entry.state, MachineUpgradeState::Upgrading { .. })
                 || listing.machines.iter().any(|listed| same(entry, listed))
         });
+        // A key rotation does not depend on the machines' OS versions.
+        let first_step = usize::from(self.rotates_keys());
         for listed in &listing.machines {
             let has_room = self.machines.len() < MAX_MACHINES;
             match self
@@ -342,7 +359,7 @@ impl Rollout {
                 .find(|entry| entry.name == listed.name)
             {
                 Some(entry) => entry.address = listed.address,
-                None if has_room => self.machines.push(MachineProgress::new(listed)),
+                None if has_room => self.machines.push(MachineProgress::new(listed, first_step)),
                 None => {}
             }
         }

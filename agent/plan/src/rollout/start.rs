@@ -56,12 +56,12 @@ impl Rollout {
                 None
             }
             RolloutPhase::Aborted => Some(format!(
-                "the rollout of {} was aborted, but is still waiting for these machines to finish upgrading: {unavailable}",
-                self.version
+                "the {} was aborted, but is still waiting for these machines to finish upgrading: {unavailable}",
+                self.title()
             )),
             phase => Some(format!(
-                "the rollout of {} is {}: wait for it to finish, or end it with machinectl rollout abort",
-                self.version,
+                "the {} is {}: wait for it to finish, or end it with machinectl rollout abort",
+                self.title(),
                 phase.as_str()
             )),
         }
@@ -76,14 +76,7 @@ impl Rollout {
         listing: &MachineAndNodeList,
         replies: &BTreeMap<String, PreflightReply>,
     ) -> Result<Self, Vec<String>> {
-        let mut refused = request.options.out_of_range_errors();
-        refused.extend(previous.and_then(Self::reason_new_rollout_is_blocked));
-        if listing.machines.len() > MAX_MACHINES {
-            refused.push(format!(
-                "the cluster has {} machines, but a rollout supports at most {MAX_MACHINES}",
-                listing.machines.len()
-            ));
-        }
+        let mut refused = Vec::from_iter(previous.and_then(Self::reason_new_rollout_is_blocked));
         let reported = replies
             .iter()
             .filter(|(name, _)| !request.except.contains(name));
@@ -96,6 +89,54 @@ impl Rollout {
         refused.extend(refusals);
         refused.extend(check_two_etcd_members(listing, &reported));
         let steps: Vec<_> = steps.into_iter().map(RolloutStep::MinorUpgrade).collect();
+        let offers = request.target_minors.cli_flags_for_newest_minors(&reported);
+        let (except, retry) = (request.except.clone(), request.retry);
+        let mut rollout =
+            Self::from_request(request, steps, leader, previous, listing, &mut refused);
+        rollout.offers = offers;
+        for name in &except {
+            match rollout
+                .machines
+                .iter_mut()
+                .find(|entry| entry.name == *name && entry.is_worker())
+            {
+                Some(entry) => entry.enter_state(
+                    MachineUpgradeState::Skipped,
+                    "excluded from the rollout with --except",
+                ),
+                None => refused.push(format!(
+                    "--except accepts only workers of this cluster, and {:?} is not one of them",
+                    truncate_note(name)
+                )),
+            }
+        }
+
+        refused.extend(rollout.record_preflight(replies, retry));
+        if refused.is_empty() {
+            rollout.advance_steps();
+            Ok(rollout)
+        } else {
+            Err(refused)
+        }
+    }
+
+    /// Creates a record with these steps and the listed machines. Adds the problems that prevent any
+    /// kind of rollout to `refused`.
+    pub(super) fn from_request(
+        request: RolloutRequest,
+        steps: Vec<RolloutStep>,
+        leader: &str,
+        previous: Option<&Self>,
+        listing: &MachineAndNodeList,
+        refused: &mut Vec<String>,
+    ) -> Self {
+        refused.extend(request.options.out_of_range_errors());
+        if listing.machines.len() > MAX_MACHINES {
+            refused.push(format!(
+                "the cluster has {} machines, but a rollout supports at most {MAX_MACHINES}",
+                listing.machines.len()
+            ));
+        }
         // Format 1 cannot describe a rollout without a release.
         let lowest_format = if request.digest.is_empty() { 2 } else { 1 };
         let formats = steps.iter().map(|step| step.min_record_format());
@@ -103,7 +144,7 @@ impl Rollout {
             format: formats.fold(lowest_format, u32::max),
             steps,
             opened: 0,
-            offers: request.target_minors.cli_flags_for_newest_minors(&reported),
+            offers: String::new(),
             version: request.version,
             digest: request.digest,
             by: request.requested_by,
@@ -126,30 +167,7 @@ impl Rollout {
                 "{leader} is not a node of the cluster yet: send the rollout request to another control plane"
             ));
         }
-        for name in &request.except {
-            match rollout
-                .machines
-                .iter_mut()
-                .find(|entry| entry.name == *name && entry.is_worker())
-            {
-                Some(entry) => entry.enter_state(
-                    MachineUpgradeState::Skipped,
-                    "excluded from the rollout with --except",
-                ),
-                None => refused.push(format!(
-                    "--except accepts only workers of this cluster, and {:?} is not one of them",
-                    truncate_note(name)
-                )),
-            }
-        }
-
-        refused.extend(rollout.record_preflight(replies, request.retry));
-        if refused.is_empty() {
-            rollout.advance_steps();
-            Ok(rollout)
-        } else {
-            Err(refused)
-        }
+        rollout
     }
 
     /// Records the machines' preflight replies and returns all reasons to refuse the rollout.
@@ -213,16 +231,17 @@ impl Rollout {
             }
         }
         self.fell_back.retain(|entry| entry.version != version);
-        refusals
-            .iter()
-            .map(|(why, names)| {
-                format!(
-                    "{}: {why}",
-                    summarize_names(names.iter().map(String::as_str))
-                )
-            })
-            .collect()
+        describe_refusals(&refusals)
     }
+}
+
+/// Formats each reason with the machines that it applies to.
+pub(super) fn describe_refusals(refusals: &BTreeMap<String, Vec<String>>) -> Vec<String> {
+    let describe = |(why, names): (&String, &Vec<String>)| {
+        let names = summarize_names(names.iter().map(String::as_str));
+        format!("{names}: {why}")
+    };
+    refusals.iter().map(describe).collect()
 }
 
 /// Refuses the rollout if etcd has exactly two members, because neither can restart without losing

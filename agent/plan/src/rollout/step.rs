@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::{MachineStatusReport, OperationInProgress};
 use super::record::{MachineProgress, MachineUpgradeState, Rollout};
+use super::rotation::RotationStep;
 use crate::minor_versions::{MinorUpgrade, VersionedComponent};
 use crate::release::OsVersion;
 
@@ -25,6 +26,8 @@ pub enum RolloutStep {
     OsUpgrade(OsVersion),
     /// Moves etcd or a Kubernetes component to a newer minor version that the OS bundles.
     MinorUpgrade(MinorUpgrade),
+    /// Carries out one pass of a rotation of CAs and keys. Such a rollout has no other kind of step.
+    KeyRotation(RotationStep),
 }
 
 /// Whether a step has taken effect on a machine, according to the machine's status report.
@@ -45,12 +48,13 @@ impl RolloutStep {
         match self {
             Self::OsUpgrade(_) => 1,
             Self::MinorUpgrade(_) => 2,
+            Self::KeyRotation(_) => 3,
         }
     }
 
     fn applies_to(self, role: Role) -> bool {
         match self {
-            Self::OsUpgrade(_) => true,
+            Self::OsUpgrade(_) | Self::KeyRotation(_) => true,
             Self::MinorUpgrade(upgrade) => upgrade.part.runs_on_role(role),
         }
     }
@@ -59,7 +63,7 @@ impl RolloutStep {
     pub(super) const fn needs_release(self) -> bool {
         match self {
             Self::OsUpgrade(_) => true,
-            Self::MinorUpgrade(_) => false,
+            Self::MinorUpgrade(_) | Self::KeyRotation(_) => false,
         }
     }
 
@@ -71,7 +75,7 @@ impl RolloutStep {
         match self {
             Self::OsUpgrade(version) => (report.inactive_version != Some(version))
                 .then_some("the staged release is no longer in the machine's inactive slot"),
-            Self::MinorUpgrade(_) => None,
+            Self::MinorUpgrade(_) | Self::KeyRotation(_) => None,
         }
     }
 
@@ -83,6 +87,7 @@ impl RolloutStep {
             Self::MinorUpgrade(upgrade) => {
                 operation.is_upgrade || upgrade.part == VersionedComponent::Kubelet
             }
+            Self::KeyRotation(_) => false,
         }
     }
 
@@ -91,6 +96,7 @@ impl RolloutStep {
         match self {
             Self::OsUpgrade(_) => "upgrade",
             Self::MinorUpgrade(_) => "reboot",
+            Self::KeyRotation(_) => "key rotation",
         }
     }
 
@@ -100,6 +106,7 @@ impl RolloutStep {
             Self::OsUpgrade(version) if report.running == version => StepStatus::Applied,
             Self::OsUpgrade(_) => StepStatus::NotApplied,
             Self::MinorUpgrade(upgrade) => minor_upgrade_status(upgrade, report),
+            Self::KeyRotation(step) => step.status_on_machine(report),
         }
     }
 }
@@ -126,6 +133,7 @@ impl fmt::Display for RolloutStep {
         match self {
             Self::OsUpgrade(version) => write!(f, "version {version}"),
             Self::MinorUpgrade(upgrade) => upgrade.fmt(f),
+            Self::KeyRotation(step) => step.fmt(f),
         }
     }
 }
@@ -160,7 +168,7 @@ impl Rollout {
     }
 
     /// Moves each finished machine to its next step, and opens the cluster's next step when no
-    /// machine has work left. Unavailable workers do not delay the next step.
+    /// machine has work left. Unavailable workers delay the next step only in a key rotation.
     pub(super) fn advance_steps(&mut self) {
         loop {
             for entry in self
@@ -180,6 +188,8 @@ impl Rollout {
                 }
             }
             if self.opened >= self.steps.len()
+                || (self.rotates_keys()
+                    && self.machines.iter().any(|entry| entry.state.is_queued()))
                 || self.next_machine().is_some()
                 || self.machines_being_upgraded().next().is_some()
             {

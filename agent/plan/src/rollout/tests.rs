@@ -2,6 +2,7 @@
 
 mod machine;
 mod minors;
+mod rotation;
 mod world;
 
 use super::*;

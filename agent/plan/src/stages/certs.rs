@@ -29,9 +29,9 @@ fn with_former_names(ctx: &StageContext<'_>, leaf: &LeafSpec) -> LeafSpec {
         .leaves
         .get(leaf.name)
         .and_then(Probe::seen);
-    if let Some(current) =
-        current.filter(|current| leaf.name == API_SERVER_LEAF_NAME && current.authority_matches)
-    {
+    let current =
+        current.filter(|current| current.authority_matches || current.is_from_previous_ca);
+    if let Some(current) = current.filter(|_| leaf.name == API_SERVER_LEAF_NAME) {
         leaf.request.dns.extend(current.facts.dns.iter().cloned());
         leaf.request.ips.extend(&current.facts.ips);
     }
@@ -42,6 +42,12 @@ fn reissue_reason(ctx: &StageContext<'_>, leaf: &LeafSpec) -> Option<String> {
     match ctx.observed.host.leaves.get(leaf.name) {
         Some(Probe::Seen(current)) if !current.key_matches => {
             Some("the private key does not match the certificate".to_owned())
+        }
+        Some(Probe::Seen(current)) if current.is_from_previous_ca => {
+            Some("the CA that signed the existing certificate is being replaced".to_owned())
+        }
+        Some(Probe::Seen(current)) if current.has_outdated_trust_bundle => {
+            Some("the existing kubeconfig does not have the current CA certificates".to_owned())
         }
         Some(Probe::Seen(current)) if !current.authority_matches => Some(
             "the existing certificate was not signed by the CA in the machine's config".to_owned(),
@@ -91,6 +97,8 @@ mod tests {
         let issued =
             CertificateAuthority::generate(leaf.authority, now).and_then(|a| a.issue(&before, now));
         let observed_leaf = ObservedLeafCertificate {
+            is_from_previous_ca: false,
+            has_outdated_trust_bundle: false,
             facts: inspect_certificate(&issued.unwrap().certificate_pem).unwrap(),
             key_matches: true,
             authority_matches: true,

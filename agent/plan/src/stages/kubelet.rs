@@ -1,15 +1,24 @@
 //! The `kubelet` stage, which decides when the kubelet may start, with which credentials, and
 //! whether to drain the node before a restart.
 
+use std::time::Duration;
+
 use machine_config::Role;
 
 use super::context::StageContext;
 use super::etcd;
-use super::units::{is_unit_up_to_date, plan_unit_files_and_start, was_started_with_inputs};
+use super::units::{
+    is_unit_up_to_date, may_be_running, plan_unit_files_and_start, was_started_with_inputs,
+};
 use crate::action::Action;
+use crate::desired::DesiredUnit;
 use crate::minor_versions::{VersionedComponent, skew};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
+
+/// The shortest time between two restarts for a certificate from a replaced CA. A controller manager
+/// that still signs with that CA would otherwise cause a restart loop.
+const CERTIFICATE_RESTART_DELAY: Duration = Duration::from_secs(60);
 
 /// Plans the `kubelet` stage. If a restart resets the kubelet's exclusive CPU or memory
 /// assignments, the node is drained first, because pods would otherwise share those resources. The
@@ -42,7 +51,7 @@ fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
         // Without a cluster, the kubelet would only send failing requests several times a second.
         let already_started = was_started_with_inputs(ctx, unit.name, &unit.inputs);
         return if already_started || has_control_plane_files(ctx) || is_about_to_join(ctx) {
-            plan_unit_files_and_start(ctx, unit, &unit.inputs)
+            plan_start_with_current_certificates(ctx, unit, &unit.inputs)
         } else {
             Verdict::waiting("the kubelet has no control plane pod to run yet")
         };
@@ -65,6 +74,17 @@ fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
     }
     if let Some(refusal) = refuse_newer_kubelet(ctx) {
         return refusal;
+    }
+    if ctx.observed.kube.outdated_kubelet_certificates.client {
+        // The restart waits for the new certificate, so that the kubelet restarts only once.
+        return if may_be_running(ctx, unit.name) {
+            Verdict::waiting(
+                "waiting for a control plane to sign the kubelet's client certificate with the new CA",
+            )
+        } else {
+            let inputs = format!("{} with an outdated certificate", unit.inputs);
+            plan_unit_files_and_start(ctx, unit, &inputs)
+        };
     }
     let certificate = &ctx.observed.kube.kubelet_certificate;
     let by_token = format!("{} by token", unit.inputs);
@@ -90,7 +110,30 @@ fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {
             Probe::Unreadable(_) => {}
         }
     }
-    plan_unit_files_and_start(ctx, unit, inputs)
+    plan_start_with_current_certificates(ctx, unit, inputs)
+}
+
+/// Keeps the kubelet running, and restarts it if it has a certificate from a replaced CA. The agent
+/// replaces or removes such certificates just before each start.
+fn plan_start_with_current_certificates(
+    ctx: &StageContext<'_>,
+    unit: &DesiredUnit,
+    inputs: &str,
+) -> Verdict {
+    let kube = &ctx.observed.kube;
+    match plan_unit_files_and_start(ctx, unit, inputs) {
+        Verdict::Settled if !kube.outdated_kubelet_certificates.any() => Verdict::Settled,
+        Verdict::Settled if ctx.is_within_period_since(CERTIFICATE_RESTART_DELAY, kube.renewed) => {
+            Verdict::waiting(
+                "the kubelet has received another certificate from the old CA, and will be restarted",
+            )
+        }
+        Verdict::Settled => Verdict::from_actions(vec![Action::RestartUnit {
+            unit: unit.name.to_owned(),
+            inputs: inputs.to_owned(),
+        }]),
+        other => other,
+    }
 }
 
 /// Keeps a new worker from joining with a kubelet that is newer than the API server. The worker would

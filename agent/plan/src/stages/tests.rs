@@ -1,6 +1,7 @@
 //! Tests all stages together against a model of a single machine, and provides that model to the
 //! tests of individual stages.
 
+mod key_rotation;
 mod minors;
 mod removed_settings;
 mod role;
@@ -95,6 +96,8 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
             let ca = machine_pki::CertificateAuthority::generate(leaf.authority, at(NOW)).unwrap();
             let issued = ca.issue(&leaf.request, at(NOW)).unwrap();
             let current = ObservedLeafCertificate {
+                is_from_previous_ca: false,
+                has_outdated_trust_bundle: false,
                 facts: inspect_certificate(&issued.certificate_pem).unwrap(),
                 key_matches: true,
                 authority_matches: true,

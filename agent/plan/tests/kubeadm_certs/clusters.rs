@@ -110,9 +110,11 @@ impl Cluster {
     }
 
     pub(crate) fn secrets(&self) -> ClusterSecrets {
-        let pair = |kind| CaCertAndOptionalKey {
-            certificate: self.cas[&kind].certificate_pem().to_owned(),
-            key: Some(self.cas[&kind].key_pem().clone()),
+        let pair = |kind| {
+            CaCertAndOptionalKey::new(
+                self.cas[&kind].certificate_pem().to_owned(),
+                Some(self.cas[&kind].key_pem().clone()),
+            )
         };
         let account = ServiceAccountKey::generate().unwrap();
         ClusterSecrets {
@@ -128,6 +130,8 @@ impl Cluster {
             service_account: Some(ServiceAccountKeyPair {
                 key: Some(account.key),
                 public: account.public_pem,
+                history: Default::default(),
+                also_trusted: None,
             }),
             machine_identity: None,
             bootstrap_token: Some(Secret::new("abcdef.0123456789abcdef".to_owned())),

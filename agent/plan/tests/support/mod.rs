@@ -23,10 +23,8 @@ pub(crate) fn config(text: &str) -> MachineConfig {
 /// Returns fake secrets. They suffice because rendering objects only copies the CA certificate and
 /// the token.
 pub(crate) fn secrets() -> ClusterSecrets {
-    let authority = |name: &str| CaCertAndOptionalKey {
-        certificate: format!("certificate of {name}\n"),
-        key: None,
-    };
+    let authority =
+        |name: &str| CaCertAndOptionalKey::new(format!("certificate of {name}\n"), None);
     ClusterSecrets {
         registries: Default::default(),
         proxy: None,

@@ -25,7 +25,8 @@ impl UnsavedContexts {
     ) -> Result<Self, Failure> {
         let mut all = session::load_contexts_for_update()?;
         let previous = all.find(&args.name).cloned();
-        let previous = previous.filter(|c| c.ca.trim() == secrets.machine_ca.certificate.trim());
+        let previous =
+            previous.filter(|c| c.ca.trim() == secrets.machine_ca.issuing_certificate.trim());
         // Keep the machines that are already in the context.
         for node in previous.iter().flat_map(|c| &c.nodes) {
             if nodes.iter().all(|new| new.name != node.name) {

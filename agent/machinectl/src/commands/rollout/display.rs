@@ -36,6 +36,15 @@ pub(super) fn format_current_step(rollout: &Rollout) -> Option<String> {
     ))
 }
 
+/// Returns the rollout's name in messages, such as "rollout of 1.2.0".
+pub(super) fn title(rollout: &Rollout) -> String {
+    if rollout.rotates_keys {
+        "key rotation".to_owned()
+    } else {
+        format!("rollout of {}", rollout.version)
+    }
+}
+
 /// Summarizes a rollout in one line: its progress, the next machine, and its state with the reason.
 pub(crate) fn summary_line(rollout: &Rollout) -> String {
     let next = match rollout.next.as_str() {
@@ -43,8 +52,8 @@ pub(crate) fn summary_line(rollout: &Rollout) -> String {
         next => format!(", {next} is next"),
     };
     format!(
-        "rollout of {}{}: {} of {} done{next}; {}",
-        rollout.version,
+        "{}{}: {} of {} done{next}; {}",
+        title(rollout),
         format_current_step(rollout)
             .map(|step| format!(", step {step}"))
             .unwrap_or_default(),
@@ -55,17 +64,21 @@ pub(crate) fn summary_line(rollout: &Rollout) -> String {
 }
 
 /// Formats the result of a dry run: the machines, the gates and the maintenance window.
-pub(super) fn format_dry_run(rollout: &Rollout, gates: &[String]) -> String {
+pub(crate) fn format_dry_run(rollout: &Rollout, gates: &[String]) -> String {
     let window = maintenance_window(rollout, jiff::Timestamp::now().as_second());
     let lines: String = gates
         .iter()
         .chain(&window)
         .map(|line| format!("{line}\n"))
         .collect();
+    let subject = if rollout.rotates_keys {
+        "the key rotation".to_owned()
+    } else {
+        format!("version {}", rollout.version)
+    };
     format!(
-        "{}\n{lines}dry run: version {} passed the rollout's preflight checks; nothing was changed\n",
-        machine_table(rollout),
-        rollout.version
+        "{}\n{lines}dry run: {subject} passed the rollout's preflight checks; nothing was changed\n",
+        machine_table(rollout)
     )
 }
 
@@ -152,6 +165,7 @@ pub(crate) fn to_json_without_machines(rollout: &Rollout) -> Value {
         "next": rollout.next,
         "steps": rollout.steps,
         "step": rollout.step,
+        "rotatesKeys": rollout.rotates_keys,
         "by": rollout.by,
         "since": time::format_timestamp(rollout.ordered_ms),
         "leader": rollout.leader,

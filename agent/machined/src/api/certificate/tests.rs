@@ -152,9 +152,12 @@ fn kubelet_certificate_names_the_caller_and_is_refused_during_bootstrap() {
     let secrets = bundle.secrets.as_ref().unwrap();
     assert!(is_issued_by(
         &signed,
-        &secrets.kubernetes_ca.as_ref().unwrap().certificate
+        &secrets.kubernetes_ca.as_ref().unwrap().issuing_certificate
     ));
-    assert!(!is_issued_by(&signed, &secrets.machine_ca.certificate));
+    assert!(!is_issued_by(
+        &signed,
+        &secrets.machine_ca.issuing_certificate
+    ));
     assert_eq!(sign(true).unwrap_err().code(), Code::Unavailable);
 }
 

@@ -34,6 +34,8 @@ const SNAPSHOT_DIGEST_SIZE: u64 = 32;
 /// How long a client may be idle during a snapshot upload.
 pub(in crate::api) const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+const ROTATED_SNAPSHOT_WARNING: &str = "the snapshot is from before a CA rotation. The machines keep the new CAs, but the tokens in the snapshot's token Secrets are signed with a retired key, and must be recreated";
+
 /// The warning for a snapshot whose API servers used a different CA.
 const FOREIGN_SNAPSHOT_WARNING: &str = "the snapshot is from another cluster: it contains that cluster's nodes, tokens and Secrets, and no client of this cluster would be trusted";
 
@@ -170,6 +172,9 @@ pub(in crate::api) async fn plan_recovery(
     let refused = refused.or_else(|| key_problem.clone().filter(|_| !options.without_key));
     let mut explanation = survey.describe_state_and_consequences(&from);
     explanation.extend(foreign_warning.map(str::to_owned));
+    if survey.is_from_before_rotation(&options.authorities) {
+        explanation.push(ROTATED_SNAPSHOT_WARNING.to_owned());
+    }
     explanation.extend(key_problem);
     let response = v1::EtcdRecoverResponse {
         order: String::new(),

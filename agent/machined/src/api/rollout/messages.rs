@@ -11,7 +11,9 @@ use machined_proto::v1;
 use crate::rollout::requests::RolloutStartOutcome;
 
 /// Parses the options of a rollout request. Unset fields get their default values.
-pub(super) fn parse_options(request: &v1::RolloutOptions) -> anyhow::Result<RolloutSettings> {
+pub(in crate::api) fn parse_options(
+    request: &v1::RolloutOptions,
+) -> anyhow::Result<RolloutSettings> {
     fn parse_all<T: FromStr<Err: Display>>(
         field: &str,
         texts: &[String],
@@ -71,6 +73,7 @@ pub(in crate::api) fn rollout_summary_to_proto(rollout: &Rollout) -> v1::Rollout
     v1::Rollout {
         step: count((at + 1).min(steps.len())),
         steps,
+        rotates_keys: rollout.rotates_keys(),
         version: rollout.version.to_string(),
         state: rollout.phase.as_str().to_owned(),
         message: rollout.message.clone(),
@@ -126,7 +129,7 @@ pub(super) fn rollout_with_machines_to_proto(rollout: &Rollout) -> v1::Rollout {
     }
 }
 
-pub(super) fn start_response(started: RolloutStartOutcome) -> v1::StartRolloutResponse {
+pub(in crate::api) fn start_response(started: RolloutStartOutcome) -> v1::StartRolloutResponse {
     let was_open = matches!(started, RolloutStartOutcome::AlreadyOpen(_));
     match started {
         RolloutStartOutcome::Refused(refused) => v1::StartRolloutResponse {

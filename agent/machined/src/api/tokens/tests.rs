@@ -54,15 +54,20 @@ fn ca_hashes_cover_the_public_key_of_each_kubernetes_ca() {
         .kubernetes_ca
         .as_ref()
         .unwrap()
-        .certificate;
+        .issuing_certificate;
     let hash = machine_pki::inspect_certificate(ca).unwrap().spki_sha256;
     assert_eq!(ca_hashes(&bundle).unwrap(), [format!("sha256:{hash}")]);
     // During a CA rotation, there are two CA certificates.
     let mut both = bundle.clone();
     let secrets = both.secrets.as_mut().unwrap();
-    let etcd_ca_pem = secrets.etcd_ca.as_ref().unwrap().certificate.clone();
+    let etcd_ca_pem = secrets
+        .etcd_ca
+        .as_ref()
+        .unwrap()
+        .issuing_certificate
+        .clone();
     let ca = secrets.kubernetes_ca.as_mut().unwrap();
-    ca.certificate.push_str(&etcd_ca_pem);
+    ca.issuing_certificate.push_str(&etcd_ca_pem);
     assert_eq!(ca_hashes(&both).unwrap().len(), 2);
 }
 

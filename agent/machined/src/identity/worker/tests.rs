@@ -102,7 +102,7 @@ async fn kubelet_certificate_is_issued_only_after_bootstrap_finishes() {
     );
     let secrets = entry.bundle.secrets.as_ref().unwrap();
     let ca = secrets.ca(machine_pki::CaKind::Kubernetes).unwrap();
-    assert!(is_issued_by(&current, &ca.certificate));
+    assert!(ca.trust_bundle().has_issued(&current));
     let from = current.find("-----BEGIN PRIVATE KEY-----").unwrap();
     assert!(key_matches_certificate(
         &current,

@@ -15,7 +15,7 @@ use machine_plan::serving::KubeletServingCsr;
 
 use super::ObserveContext;
 use crate::files;
-use crate::kube::{endpoint, kubelet, kubelet_state, pods};
+use crate::kube::{endpoint, kubelet, kubelet_rotation, kubelet_state, pods};
 use crate::network::proxy;
 use crate::paths::{per_boot_note_path, unit_note_path};
 use crate::probe::probe_if;
@@ -159,6 +159,10 @@ impl KubeProbeResults {
                 .endpoint_monitor
                 .poll_outage(entry, joined, &host.addresses),
             kubelet_certificate: self.certificate,
+            outdated_kubelet_certificates: kubelet_rotation::outdated_certificates(
+                Path::new(kubelet::KUBELET_PKI_DIR),
+                entry.bundle.secrets.as_ref(),
+            ),
             kubelet_gives_anew: resets_assignments,
             node: self.node,
             peers: self.peers,

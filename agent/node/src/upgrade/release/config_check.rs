@@ -45,6 +45,27 @@ const CHECK_RESULT: &str = "/run/machined/release-check";
 struct ConfigCheckResult {
     /// The config problems, each with its location. Empty if the version accepts the config.
     refused: Vec<String>,
+    /// Whether the version reads the ledger's key rotation state. Older versions omit this field.
+    #[serde(default, rename = "readsAuthorities")]
+    supports_key_rotation: bool,
+}
+
+impl ConfigCheckResult {
+    const fn new(refused: Vec<String>) -> Self {
+        Self {
+            refused,
+            supports_key_rotation: true,
+        }
+    }
+
+    /// Returns the reasons why the version that reported this result must not run on this machine.
+    fn into_problems(self, has_rotated_keys: bool) -> Vec<String> {
+        let mut problems = self.refused;
+        if has_rotated_keys && !self.supports_key_rotation {
+            problems.push("this machine's CAs have been rotated, and that version would trust the retired CAs again: use a release that supports CA rotation".to_owned());
+        }
+        problems
+    }
 }
 
 /// Checks that the newly written version, whose `/usr` is on the partition `usr`, accepts this
@@ -86,7 +107,7 @@ pub(super) async fn check_config_with_inactive_slot() -> anyhow::Result<()> {
     let refused = run_config_check(&usr.node, None).await?;
     Ok(files::write_per_boot_note(
         Path::new(CHECK_RESULT),
-        &serde_json::to_string(&ConfigCheckResult { refused })?,
+        &serde_json::to_string(&ConfigCheckResult::new(refused))?,
     )?)
 }
 
@@ -100,10 +121,8 @@ pub async fn inactive_slot_config_problems(systemd: &Systemd) -> anyhow::Result<
 
 /// Runs `machined accepts` from the `/usr` on a partition. `kubernetes` defaults to the version in that `/usr`.
 async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec<String>> {
-    let configs = configs_to_check(&Ledger::open(
-        Path::new(paths::LEDGER_DIR),
-        crate::boot::ledger_clock_fn(),
-    )?)?;
+    let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), crate::boot::ledger_clock_fn())?;
+    let configs = configs_to_check(&ledger)?;
     std::fs::create_dir_all(MOUNT_POINT)
         .with_context(|| format!("cannot create directory {MOUNT_POINT}"))?;
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
@@ -138,7 +157,7 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
             let number = config.generation.number;
             problems.extend(
                 result
-                    .refused
+                    .into_problems(ledger.key_rotation().has_started())
                     .iter()
                     .map(|problem| format!("config generation {number}: {problem}")),
             );
@@ -202,7 +221,10 @@ pub fn run_config_compatibility_check() -> anyhow::Result<()> {
         ledger::read_pinned_versions(Path::new(paths::LEDGER_DIR)),
         image::running_image_versions(),
     );
-    println!("{}", serde_json::to_string(&ConfigCheckResult { refused })?);
+    println!(
+        "{}",
+        serde_json::to_string(&ConfigCheckResult::new(refused))?
+    );
     Ok(())
 }
 
@@ -242,6 +264,18 @@ fn find_problems(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn release_without_ca_rotation_is_refused_once_the_keys_are_rotated() {
+        let problems = |output: &str, has_rotated_keys| {
+            let result: ConfigCheckResult = serde_json::from_str(output).unwrap();
+            result.into_problems(has_rotated_keys)
+        };
+        let (older, own) = (r#"{"refused":[]}"#, ConfigCheckResult::new(Vec::new()));
+        assert!(problems(older, false).is_empty());
+        assert!(problems(older, true)[0].contains("would trust the retired CAs again"));
+        assert!(problems(&serde_json::to_string(&own).unwrap(), true).is_empty());
+    }
 
     #[test]
     fn upgrade_checks_both_the_active_config_and_the_next_boots_config() {

@@ -2,14 +2,16 @@
 //! only calls that every upgradable release supports.
 
 mod error;
+mod key_rotation;
 mod minors;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
-use machine_config::{Role, WorkerCertAndKey};
+use machine_config::{Role, RotationScope, SigningKeys, WorkerCertAndKey};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
 use machine_plan::api_states::{OsUpgradeState, StageVerdict};
@@ -56,6 +58,8 @@ pub type MachineTarget<'a> = (&'a str, Role, Option<IpAddr>);
 pub struct RolloutClient {
     entry: Arc<ConfigEntry>,
     identity: Arc<WorkerCertAndKey>,
+    /// The public halves of the keys to which a key rotation takes the machines.
+    new_keys: Arc<BTreeMap<RotationScope, SigningKeys>>,
 }
 
 fn target_of(machine: &MachineProgress) -> MachineTarget<'_> {
@@ -88,6 +92,7 @@ impl RolloutClient {
         Ok(Self {
             entry: Arc::clone(entry),
             identity: Arc::new(identity),
+            new_keys: Arc::default(),
         })
     }
 
@@ -170,16 +175,19 @@ impl RolloutClient {
         futures_util::future::join_all(addresses.iter().copied().map(named)).await
     }
 
-    /// Queries a machine's status. Includes its minor versions if `with_minors` is set.
+    /// Queries a machine's status, with the details that the rollout's steps need.
     pub async fn query_status(
         &self,
         machine: &MachineProgress,
-        with_minors: bool,
+        rollout: &Rollout,
     ) -> Result<MachineStatusReport, RemoteError> {
+        if rollout.rotates_keys() {
+            return self.query_key_rotation(target_of(machine)).await;
+        }
         with_timeout(QUERY_TIMEOUT, async {
             let mut client = self.client(target_of(machine)).await?;
             let mut report = fetch_report(&mut client, target_of(machine)).await?;
-            if with_minors {
+            if !rollout.steps.is_empty() {
                 report.minors = minors::query_minor_versions(&mut client).await?;
             }
             if matches!(machine.state, MachineUpgradeState::Upgrading { .. })
@@ -477,6 +485,7 @@ fn report_from_status(
         }),
         cancel_reason: None,
         minors: None,
+        rotation: None,
         not_ready: if status.looked_at == status.generation {
             unsettled_stage.map(|stage| format!("{}: {}", stage.name, stage.message))
         } else {

@@ -41,10 +41,7 @@ fn worker_issues_no_leaf_certificates() {
 
 #[test]
 fn worker_gets_only_the_ca_certificate_and_a_bootstrap_token() {
-    let pair = |key: Option<Secret>| CaCertAndOptionalKey {
-        certificate: "CERTIFICATE".to_owned(),
-        key,
-    };
+    let pair = |key: Option<Secret>| CaCertAndOptionalKey::new("CERTIFICATE".to_owned(), key);
     let secrets = ClusterSecrets {
         registries: Default::default(),
         proxy: None,

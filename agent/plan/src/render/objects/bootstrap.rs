@@ -15,8 +15,8 @@ use crate::render::to_yaml;
 /// signs with each bootstrap token.
 pub(super) fn cluster_info_config_map(config: &MachineConfig, secrets: &ClusterSecrets) -> Value {
     let ca_data = secrets.kubernetes_ca.as_ref();
-    let ca_data = ca_data.map_or("", |ca| ca.certificate.as_str());
-    let ca_data = BASE64.encode(ca_data.as_bytes());
+    let ca_data = ca_data.map(|ca| ca.trust_bundle()).unwrap_or_default();
+    let ca_data = BASE64.encode(ca_data.as_pem().as_bytes());
     let kubeconfig = json!({
         "apiVersion": "v1",
         "kind": "Config",

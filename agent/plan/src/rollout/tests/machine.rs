@@ -1,11 +1,16 @@
 //! Simulates how a machine stages a release and runs an upgrade over time. Trial boots are
 //! evaluated with the product's real timeouts.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use machine_config::Role;
+use machine_config::{Role, RotationScope};
 
-use super::super::{MachineStatusReport, OperationInProgress, RequestOutcome, TrialBootState};
+use super::super::{
+    MachineStatusReport, OperationInProgress, RequestOutcome, RotationProgress, RotationStep,
+    TrialBootState,
+};
+use crate::key_rotation::RotationPass;
 use crate::minor_versions::{
     DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus, VersionedComponent,
 };
@@ -64,6 +69,9 @@ pub(super) struct SimulatedMachine {
     /// The minor version upgrade in progress and the time at which the component responds. A
     /// kubelet responds after the next boot instead.
     pub minor_upgrade: Option<(MinorUpgrade, u64)>,
+    /// The pass that the machine has entered in each scope, and the time from which its components
+    /// run with the keys of that pass.
+    pub passes: BTreeMap<RotationScope, (RotationPass, u64)>,
 }
 
 pub(super) fn old_version() -> OsVersion {
@@ -116,6 +124,7 @@ impl SimulatedMachine {
             unavailable: false,
             restarts: 0,
             minor_upgrade: None,
+            passes: BTreeMap::new(),
         }
     }
 
@@ -129,6 +138,12 @@ impl SimulatedMachine {
 
     pub fn query_status(&self, now: u64) -> Result<MachineStatusReport, String> {
         let mut report = self.report.clone();
+        let progress = |&(pass, from): &(RotationPass, u64)| RotationProgress {
+            pass,
+            pending: (from > now).then(|| "etcd has not restarted".to_owned()),
+        };
+        let passes = self.passes.iter();
+        report.rotation = Some(passes.map(|(scope, one)| (*scope, progress(one))).collect());
         match self.state {
             SimulatedState::Off { .. } => return Err("no route to host".to_owned()),
             SimulatedState::TrialBoot { .. } => {
@@ -185,6 +200,35 @@ impl SimulatedMachine {
             },
             true,
         );
+        RequestOutcome::Accepted
+    }
+
+    /// Whether the machine's components run with the keys of this pass or of a later pass.
+    pub fn has_completed(&self, scope: RotationScope, pass: RotationPass, now: u64) -> bool {
+        let (entered, from) = self
+            .passes
+            .get(&scope)
+            .copied()
+            .unwrap_or((RotationPass::Staged, 0));
+        entered > pass || (entered == pass && from <= now)
+    }
+
+    /// Enters a pass without checking any approval, as a worker does. The machine stays healthy while
+    /// its components still run with the keys of the previous pass.
+    pub fn enter_pass(&mut self, step: RotationStep, now: u64) -> RequestOutcome {
+        if !self.is_on() {
+            return RequestOutcome::TransientFailure("no route to host".to_owned());
+        }
+        let entered = self
+            .passes
+            .entry(step.scope)
+            .or_insert((RotationPass::Staged, 0));
+        if entered.0 < step.pass.previous() {
+            return RequestOutcome::Refused("the request skips a pass".to_owned());
+        }
+        if entered.0 < step.pass {
+            *entered = (step.pass, now + self.reboot_seconds / 2);
+        }
         RequestOutcome::Accepted
     }
 

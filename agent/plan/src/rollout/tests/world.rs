@@ -11,6 +11,7 @@ use machine_config::Role;
 
 use super::super::*;
 use super::machine::{SimulatedMachine, new_version};
+use crate::key_rotation::RotationApproval;
 use crate::minor_versions::{MinorUpgrade, VersionedComponent};
 use crate::rollout::RolloutCommandError;
 
@@ -29,6 +30,8 @@ struct Agent {
     preparing: BTreeMap<String, (u64, u64)>,
     last_write: Option<u64>,
     passes: usize,
+    /// The record's start time and the pass, for the last gate that was found open.
+    open_rotation_gate: Option<(i64, RotationStep)>,
 }
 
 pub(super) struct World {
@@ -38,6 +41,8 @@ pub(super) struct World {
     revision: u64,
     agents: BTreeMap<String, Agent>,
     pub gates: Result<(), String>,
+    /// What an administrator has approved in the control planes' ledgers, for every scope.
+    pub approval: Option<RotationApproval>,
     /// An agent crashes at one in this many steps, on average. Zero disables crashes.
     pub crash_one_in: u64,
     /// The machine name and time of each upgrade request.
@@ -84,7 +89,7 @@ pub(super) fn cluster(etcd: u64, control_planes: u64, workers: u64) -> Vec<Simul
     all
 }
 
-fn listing(machines: &[SimulatedMachine]) -> MachineAndNodeList {
+pub(super) fn listing(machines: &[SimulatedMachine]) -> MachineAndNodeList {
     let listed = |one: &SimulatedMachine| ListedMachine {
         name: one.name.clone(),
         role: one.role,
@@ -128,6 +133,10 @@ impl World {
         seed: u64,
     ) -> Self {
         let record = start_rollout(&machines, request, None).unwrap();
+        Self::with_record(machines, record, seed)
+    }
+
+    pub fn with_record(machines: Vec<SimulatedMachine>, record: Rollout, seed: u64) -> Self {
         let agents = BTreeMap::new();
         Self {
             now: 0,
@@ -136,11 +145,18 @@ impl World {
             revision: 1,
             agents,
             gates: Ok(()),
+            approval: None,
             crash_one_in: 0,
             upgrade_requests: Vec::new(),
             peak_unavailable: 0,
             seed,
         }
+    }
+
+    /// Replaces the record, as a new request, a restore or an attacker does.
+    pub fn replace_record(&mut self, record: Rollout) {
+        (self.record, self.revision) = (record, self.revision + 1);
+        self.record.ordered_ms = self.revision.try_into().unwrap();
     }
 
     /// Returns a deterministic pseudo-random number below `end`.
@@ -318,7 +334,13 @@ impl World {
         };
         let mut next = plan_rollout_pass(record, &observation);
         if next.needs_gate_check {
-            observation.gates = Some(self.gates.clone());
+            let step = next.rotation_gate.map(|step| (record.ordered_ms, step));
+            let gates = self.gates.clone().and_then(|()| match step {
+                Some((_, new)) if step != agent.open_rotation_gate => self.check_rotation_gate(new),
+                _ => Ok(()),
+            });
+            agent.open_rotation_gate = step.filter(|_| gates.is_ok());
+            observation.gates = Some(gates);
             next = plan_rollout_pass(record, &observation);
         }
         self.survives()?;
@@ -339,14 +361,21 @@ impl World {
                     .machine(&machine)
                     .cancel_drain(now, "the rollout is aborted"),
                 RolloutEffect::Upgrade { machine } => {
-                    self.assert_upgrade_is_safe(&machine);
                     let known = self
                         .record
                         .machines
                         .iter()
                         .find(|one| one.name == machine)
                         .unwrap();
-                    let answer = match self.record.current_step(known) {
+                    let step = self.record.current_step(known);
+                    if !self.record.rotates_keys() {
+                        self.assert_upgrade_is_safe(&machine);
+                    }
+                    let answer = match step {
+                        RolloutStep::KeyRotation(step) => {
+                            self.assert_pass_is_safe(&machine, step);
+                            self.machine(&machine).enter_pass(step, now)
+                        }
                         RolloutStep::MinorUpgrade(minor_upgrade) => {
                             self.assert_minor_upgrade_is_safe(minor_upgrade);
                             self.machine(&machine).upgrade_minor(minor_upgrade, now)

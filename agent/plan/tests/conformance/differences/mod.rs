@@ -201,6 +201,18 @@ pub(crate) const ALL_VERSIONS: &[Difference] = &[
         fields: &[("[node-ip]", "", "192.0.2.10")],
     },
     Difference {
+        reason: "the controller manager signs with exactly one certificate, and ca.crt has two during a CA rotation",
+        files: &[
+            "kube-controller-manager",
+            "kube-controller-manager from a registry",
+        ],
+        fields: &[(
+            "spec.containers[kube-controller-manager].command[cluster-signing-cert-file]",
+            "/etc/kubernetes/pki/ca.crt",
+            "/etc/kubernetes/pki/ca-signing.crt",
+        )],
+    },
+    Difference {
         reason: FLEXVOLUMES,
         files: &["kubelet"],
         fields: &[("volumePluginDir", "", "/var/lib/kubelet/volumeplugins")],

@@ -93,6 +93,7 @@ impl Machines {
             has_remote_api_servers: false,
             bootstrapping: false,
             ca_key_digest: None,
+            retired_ca_key_digests: Vec::new(),
         }
     }
 }

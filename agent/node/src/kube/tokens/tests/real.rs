@@ -43,7 +43,8 @@ impl RealCluster {
             .await
             .unwrap();
         let secrets = running.bundle.secrets.as_ref().unwrap();
-        let ca = inspect_certificate(&secrets.kubernetes_ca.as_ref().unwrap().certificate).unwrap();
+        let ca = inspect_certificate(&secrets.kubernetes_ca.as_ref().unwrap().issuing_certificate)
+            .unwrap();
         Self {
             _controller_manager: running.controller_manager(),
             client: running.kube.client(&running.access).unwrap(),
@@ -193,7 +194,7 @@ fn assert_joined(cluster: &RealCluster, joiner: &Joiner, token: &BootstrapToken)
     let ca = secrets.ca(machine_pki::CaKind::Kubernetes).unwrap();
     assert_eq!(
         joiner.read("/etc/kubernetes/pki/ca.crt").trim(),
-        ca.certificate.trim()
+        ca.issuing_certificate.trim()
     );
     let bootstrap = joiner.path("/etc/kubernetes/bootstrap-kubelet.conf");
     assert!(
@@ -207,7 +208,10 @@ fn assert_joined(cluster: &RealCluster, joiner: &Joiner, token: &BootstrapToken)
     let facts = machine_pki::inspect_certificate(&certificate).unwrap();
     assert_eq!(facts.common_name, format!("system:node:{NODE}"));
     assert_eq!(facts.organizations, ["system:nodes"]);
-    assert!(machine_pki::is_issued_by(&certificate, &ca.certificate));
+    assert!(machine_pki::is_issued_by(
+        &certificate,
+        &ca.issuing_certificate
+    ));
     let requests = cluster.get_json(&["certificatesigningrequests"]);
     let requester = format!("system:bootstrap:{}", token.id());
     let mut requests = requests["items"].as_array().unwrap().iter();

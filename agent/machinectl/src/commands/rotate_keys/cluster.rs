@@ -1,0 +1,337 @@
+//! The API calls of a rotation: handing the new keys to the machines that sign, and starting the rollout.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use machine_config::{Role, RotationScope, SigningKeyKind, SigningKeys};
+use machine_pki::{inspect_certificate, is_issued_by, join_pem};
+use machine_plan::key_rotation::RotationPass;
+use machined_proto::v1;
+
+use super::local_files::RotationFiles;
+use crate::args::{GlobalArgs, RotateKeysArgs};
+use crate::client::ApiConnection;
+use crate::commands::rollout::ControlPlaneClient;
+use crate::failure::Failure;
+use crate::identity::{self, ClientCertSpec};
+use crate::session::Session;
+use crate::target::Target;
+
+/// The last pass of a rollout, by scope.
+pub(super) type RotationGoals = BTreeMap<RotationScope, RotationPass>;
+
+/// A control plane or etcd machine, which receives private keys.
+pub(super) struct KeyHolder {
+    pub target: Target,
+    pub role: Role,
+}
+
+/// The cluster whose keys are rotated.
+pub(super) struct RotatingCluster {
+    pub control_planes: ControlPlaneClient,
+    /// Whether the operator has selected machines with `-n`.
+    has_named_targets: bool,
+}
+
+impl RotatingCluster {
+    /// Uses the selected context, and also accepts machines that have a certificate from the new CA.
+    pub fn new(common: &GlobalArgs, local: &RotationFiles<'_>) -> Result<Self, Failure> {
+        let mut session = Session::open(common)?;
+        let (context, new_ca) = (&mut session.context, &local.new_secrets().machine_ca);
+        let known = new_ca.trust_bundle().fingerprints();
+        let known = [known, new_ca.history.retired.clone()].concat();
+        if machine_pki::certificate_fingerprint(&context.ca).is_none_or(|ca| !known.contains(&ca)) {
+            return Err(Failure::refused(format!(
+                "context {} and the secrets have different machine CAs: they belong to different clusters, or the secrets are outdated",
+                context.name
+            ))
+            .with_next_step("select the cluster's context with --context, and use its newest secrets"));
+        }
+        context.ca = join_pem([context.ca.as_str(), &new_ca.issuing_certificate]);
+        Ok(Self {
+            control_planes: ControlPlaneClient::from_session(session)?,
+            has_named_targets: !common.node.is_empty(),
+        })
+    }
+
+    /// Switches, in memory, to a context that has only the new machine CA and a certificate from that
+    /// CA. Returns whether the certificate is new.
+    pub fn use_new_machine_ca(&mut self, local: &RotationFiles<'_>) -> Result<bool, Failure> {
+        let (context, secrets) = (
+            &mut self.control_planes.session.context,
+            local.new_secrets(),
+        );
+        context
+            .ca
+            .clone_from(&secrets.machine_ca.issuing_certificate);
+        if is_issued_by(&context.certificate, &context.ca) {
+            return Ok(false);
+        }
+        let mut client = ClientCertSpec::admin();
+        if let Ok(old) = inspect_certificate(&context.certificate) {
+            client.user = old.common_name;
+        }
+        let nodes = context.nodes.clone();
+        *context = identity::new_context_with_client_cert(&context.name, nodes, secrets, &client)?;
+        Ok(true)
+    }
+
+    async fn connect(&self, target: &Target) -> Result<ApiConnection, Failure> {
+        self.control_planes.session.connect(target).await
+    }
+
+    /// Runs the rollout's preflight checks, and returns the rollout that would start. `new_keys` is
+    /// set if no machine has received the keys yet.
+    pub async fn preflight(
+        &mut self,
+        goals: &RotationGoals,
+        args: &RotateKeysArgs,
+        new_keys: bool,
+    ) -> Result<v1::Rollout, Failure> {
+        let request = v1::StartKeyRotationRequest {
+            dry_run: true,
+            new_keys,
+            ..start_request(goals, args)
+        };
+        self.send_start_request(&request).await
+    }
+
+    pub async fn start_rollout(
+        &mut self,
+        goals: &RotationGoals,
+        args: &RotateKeysArgs,
+    ) -> Result<v1::Rollout, Failure> {
+        self.send_start_request(&start_request(goals, args)).await
+    }
+
+    /// Hands out the keys with the approval of `goals`, and starts the rollout.
+    pub async fn stage_and_start(
+        &mut self,
+        holders: &[KeyHolder],
+        local: &RotationFiles<'_>,
+        goals: &RotationGoals,
+        args: &RotateKeysArgs,
+    ) -> Result<v1::Rollout, Failure> {
+        self.stage(holders, local, goals, &args.without, false)
+            .await?;
+        let rollout = self.start_rollout(goals, args).await?;
+        crate::tell!(
+            "rollout started: the key rotation continues if you disconnect. Follow it with: machinectl rollout status"
+        );
+        Ok(rollout)
+    }
+
+    async fn send_start_request(
+        &mut self,
+        request: &v1::StartKeyRotationRequest,
+    ) -> Result<v1::Rollout, Failure> {
+        let call = async |link: &ApiConnection| {
+            let mut client = link.key_rotation_client();
+            link.await_response("rotate", client.start_key_rotation(request.clone()))
+                .await
+        };
+        let response = self.control_planes.call_any(call).await?;
+        response.rollout.ok_or_else(|| {
+            let message = format!(
+                "cannot rotate the keys:\n  {}",
+                response.refused.join("\n  ")
+            );
+            Failure::refused(crate::name::insert_program_name_and_context(message))
+                .with_next_step("fix the problems listed above, then run this command again")
+        })
+    }
+
+    /// Returns the rollout's control planes and etcd machines. The cluster knows roles only from Node
+    /// labels, so a local config or `-n` must confirm each machine before it receives private keys.
+    pub fn key_holders(
+        &self,
+        rollout: &v1::Rollout,
+        local: &RotationFiles<'_>,
+    ) -> Result<Vec<KeyHolder>, Failure> {
+        let targets = self.control_planes.session.targets()?;
+        let holder = |(name, role): (&String, Role)| {
+            let target = targets.iter().find(|target| target.label() == name);
+            let problem = match (target, local.role_in_configs(name)) {
+                (_, Some(configured)) if configured != role => {
+                    format!("its config has the role {configured}")
+                }
+                (None, _) => "neither the context nor -n gives its address".to_owned(),
+                (_, None) if !self.has_named_targets => {
+                    "the directory has no config for it".to_owned()
+                }
+                (Some(target), _) => {
+                    let target = target.clone();
+                    return Ok(KeyHolder { target, role });
+                }
+            };
+            Err(Failure::refused(format!(
+                "cannot send the new keys to {name}, which the cluster lists with the role {role}: {problem}"
+            ))
+            .with_next_step("specify the directory that has all configs, or name all control planes and etcd machines with -n NAME=ADDRESS"))
+        };
+        let machines = rollout.machines.iter().filter_map(|machine| {
+            let mut roles = [Role::ControlPlane, Role::Etcd].into_iter();
+            Some((
+                &machine.name,
+                roles.find(|role| role.as_str() == machine.role)?,
+            ))
+        });
+        machines.map(holder).collect()
+    }
+
+    /// Sends each machine the new keys that its role needs, and approves the passes up to `goals`.
+    pub async fn stage(
+        &self,
+        holders: &[KeyHolder],
+        local: &RotationFiles<'_>,
+        goals: &RotationGoals,
+        without: &[String],
+        dry_run: bool,
+    ) -> Result<(), Failure> {
+        for holder in holders {
+            let link = self.connect(&holder.target).await?;
+            for (scope, pass) in goals {
+                let mut keys = local.new_secrets().signing_keys(*scope);
+                if holder.role == Role::Etcd {
+                    keys.retain(|kind, _| {
+                        matches!(kind, SigningKeyKind::MachineCa | SigningKeyKind::EtcdCa)
+                    });
+                }
+                let request = v1::StageKeysRequest {
+                    scope: scope.as_str().to_owned(),
+                    keys: keys_to_proto(keys),
+                    approved_pass: pass.as_str().to_owned(),
+                    without: without.to_vec(),
+                    dry_run,
+                };
+                let mut client = link.key_rotation_client();
+                link.await_response("rotate", client.stage_keys(request))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes one machine enter a pass. Only public keys are sent.
+    pub async fn advance(
+        &self,
+        target: &Target,
+        local: &RotationFiles<'_>,
+        scope: RotationScope,
+        pass: RotationPass,
+    ) -> Result<(), Failure> {
+        let mut keys = local.new_secrets().signing_keys(scope);
+        keys.values_mut().for_each(|key| key.private = None);
+        let request = v1::AdvanceKeyRotationRequest {
+            scope: scope.as_str().to_owned(),
+            keys: keys_to_proto(keys),
+            pass: pass.as_str().to_owned(),
+        };
+        let link = self.connect(target).await?;
+        let mut client = link.key_rotation_client();
+        let call = client.advance_key_rotation(request);
+        link.await_response("rotate advance", call).await.map(drop)
+    }
+
+    /// Returns the pass of the key holder that is furthest behind in the rotation to the new keys, and
+    /// for how long that machine has been in the pass.
+    pub async fn slowest_progress(
+        &self,
+        holders: &[KeyHolder],
+        local: &RotationFiles<'_>,
+        scope: RotationScope,
+    ) -> Result<(RotationPass, Duration), Failure> {
+        let keys = local.new_secrets().signing_keys(scope);
+        let new: Vec<_> = keys.values().map(|key| key.fingerprint()).collect();
+        let mut slowest = (RotationPass::Forget, Duration::MAX);
+        for holder in holders {
+            let link = self.connect(&holder.target).await?;
+            let mut client = link.key_rotation_client();
+            let call = client.get_key_rotation(v1::GetKeyRotationRequest {});
+            let mut scopes = link
+                .await_response("rotate", call)
+                .await?
+                .scopes
+                .into_iter();
+            let status = scopes.find(|status| {
+                status.scope == scope.as_str()
+                    && status.fingerprints.iter().all(|own| new.contains(own))
+            });
+            let status = status.unwrap_or_default();
+            let pass = RotationPass::parse(&status.pass).unwrap_or(RotationPass::Staged);
+            slowest = slowest.min((pass, Duration::from_secs(status.seconds_in_pass)));
+        }
+        Ok(slowest)
+    }
+
+    /// Asks every control plane what still depends on the old keys, and combines the answers.
+    pub async fn impact(
+        &self,
+        holders: &[KeyHolder],
+        local: &RotationFiles<'_>,
+        list_pods: bool,
+    ) -> Result<v1::GetKeyRotationImpactResponse, Failure> {
+        let key = local
+            .new_secrets()
+            .signing_key(SigningKeyKind::ServiceAccount);
+        let request = v1::GetKeyRotationImpactRequest {
+            service_account_fingerprint: key.map(|key| key.fingerprint()).unwrap_or_default(),
+            list_pods,
+        };
+        let mut all = v1::GetKeyRotationImpactResponse::default();
+        for holder in holders
+            .iter()
+            .filter(|holder| holder.role.is_control_plane())
+        {
+            let link = self.connect(&holder.target).await?;
+            let mut client = link.key_rotation_client();
+            let call = client.get_key_rotation_impact(request.clone());
+            let one = link.await_response("rotate", call).await?;
+            all.stale_token_requests += one.stale_token_requests;
+            all.token_secrets = one.token_secrets;
+            // The control plane that trusted the new CA last lists the most pods.
+            if one.old_pods.len() > all.old_pods.len() {
+                all.old_pods = one.old_pods;
+            }
+        }
+        Ok(all)
+    }
+}
+
+fn start_request(goals: &RotationGoals, args: &RotateKeysArgs) -> v1::StartKeyRotationRequest {
+    let names = |(scope, pass): (&RotationScope, &RotationPass)| v1::KeyRotationGoal {
+        scope: scope.as_str().to_owned(),
+        pass: pass.as_str().to_owned(),
+    };
+    v1::StartKeyRotationRequest {
+        goals: goals.iter().map(names).collect(),
+        options: Some(v1::RolloutOptions {
+            max_unavailable: args.max_unavailable.to_string(),
+            machine_timeout_seconds: u32::try_from(args.machine_timeout.as_secs().max(1))
+                .unwrap_or(u32::MAX),
+            hours: args
+                .maintenance_window
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            wait_for: args.wait_for.iter().map(ToString::to_string).collect(),
+            ..Default::default()
+        }),
+        without: args.without.clone(),
+        dry_run: false,
+        new_keys: false,
+    }
+}
+
+fn keys_to_proto(keys: SigningKeys) -> Vec<v1::SigningKey> {
+    let keys = keys.into_iter().map(|(kind, key)| v1::SigningKey {
+        kind: kind.field_name().to_owned(),
+        public_pem: key.public,
+        private_pem: (key.private.iter())
+            .flat_map(|private| private.expose().bytes())
+            .collect(),
+        cross_certificates: key.history.cross_certificates,
+        retired: key.history.retired,
+    });
+    keys.collect()
+}

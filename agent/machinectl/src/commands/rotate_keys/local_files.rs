@@ -1,0 +1,338 @@
+//! The workstation's files in a rotation: the secrets, the next secrets and the machines' configs.
+
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use machine_config::generate::{
+    GenerateError, cluster_id_from_machine_ca, generate_successor_secrets,
+    replace_signing_keys_in_yaml, with_signing_keys_of,
+};
+use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, Role, RotationScope};
+use machine_pki::Secret;
+
+use crate::args::RotationFileArgs;
+use crate::command;
+use crate::commands::generate::checks;
+use crate::documents::{ConfigDocument, differs_only_by_secrets_change};
+use crate::failure::Failure;
+use crate::files::{self, FilePermissions};
+use crate::secrets_file::SecretsFile;
+
+/// A file's path, and its new content.
+pub(super) type FileEdit = (PathBuf, Vec<u8>);
+
+/// The secrets and configs of the cluster whose keys are rotated.
+pub(super) struct RotationFiles<'a> {
+    args: &'a RotationFileArgs,
+    current: SecretsFile,
+    next_path: PathBuf,
+    /// The secrets with the new keys, until `rotate finish` has moved those keys to `current`.
+    next: Option<ClusterSecrets>,
+    configs: Vec<(PathBuf, ConfigBundle)>,
+}
+
+impl<'a> RotationFiles<'a> {
+    pub fn read(args: &'a RotationFileArgs) -> Result<Self, Failure> {
+        let default = args.folder.join("secrets.yaml");
+        let current = SecretsFile::read(args.secrets.as_ref().unwrap_or(&default), &args.keys)?;
+        let next_path = args.next_secrets.clone();
+        let next_path = next_path.unwrap_or_else(|| next_secrets_path(&current.path));
+        if next_path == Path::new("-") || is_same_file(&next_path, &current.path) {
+            return Err(Failure::usage(
+                "--next-secrets must name a file of its own, so that the new keys are saved before any machine uses them",
+            ));
+        }
+        let next = (next_path.exists())
+            .then(|| SecretsFile::read(&next_path, &args.keys))
+            .transpose()?;
+        let id = cluster_id_from_machine_ca(&current.secrets).unwrap_or_default();
+        let machine_ca = |secrets: &ClusterSecrets| cluster_id_from_machine_ca(secrets).ok();
+        let configs = checks::read_valid_configs_in_dir(&args.folder).filter(|(_, bundle)| {
+            bundle.config.cluster_id() == id
+                || bundle.secrets.as_ref().and_then(machine_ca).as_ref() == Some(&id)
+        });
+        let files = Self {
+            args,
+            configs: configs.collect(),
+            next: next.map(|file| file.secrets),
+            next_path,
+            current,
+        };
+        files.check_next_secrets()?;
+        Ok(files)
+    }
+
+    fn check_next_secrets(&self) -> Result<(), Failure> {
+        let (current, new) = (&self.current.secrets, self.new_secrets());
+        let mut keys = RotationScope::ALL
+            .into_iter()
+            .flat_map(|scope| current.signing_keys(scope));
+        let foreign = keys.find(|(kind, old)| {
+            let new = new.signing_key(*kind);
+            !new.is_some_and(|new| new.fingerprint() == old.fingerprint() || new.replaces(old))
+        });
+        let Some((kind, _)) = foreign else {
+            return Ok(());
+        };
+        Err(Failure::refused(format!(
+            "the {kind} in {} does not replace the {kind} in the cluster's secrets: the file is from an earlier rotation or from another cluster",
+            self.next_path.display()
+        ))
+        .with_next_step("move that file elsewhere, or name the right file with --next-secrets"))
+    }
+
+    /// Returns the secrets that have the new keys.
+    pub fn new_secrets(&self) -> &ClusterSecrets {
+        self.next.as_ref().unwrap_or(&self.current.secrets)
+    }
+
+    /// Returns the scopes that are being rotated. Once the secrets file has the new keys, these are
+    /// all scopes that have ever been rotated; machines skip the passes that they have completed.
+    pub fn scopes(&self) -> Vec<RotationScope> {
+        let new = self.new_secrets();
+        let replaced = new.keys_retired_in(&self.current.secrets);
+        let is_rotated = |scope: &RotationScope| {
+            let mut keys = new.signing_keys(*scope).into_iter();
+            keys.any(|(kind, key)| {
+                replaced.contains(&kind) || (replaced.is_empty() && !key.history.retired.is_empty())
+            })
+        };
+        RotationScope::ALL.into_iter().filter(is_rotated).collect()
+    }
+
+    pub fn require_rotation(&self) -> Result<(), Failure> {
+        if !self.scopes().is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "no rotation has been started: {} does not exist or has no new keys",
+            self.next_path.display()
+        );
+        Err(Failure::usage(message).with_next_step(command!(
+            "machinectl rotate start {}",
+            self.args.folder.display()
+        )))
+    }
+
+    /// Generates new keys in memory, unless an earlier run has saved some. Returns whether it did.
+    /// `also_finishes` is set if the command may continue a rotation that is being finished.
+    pub fn generate_keys_if_missing(
+        &mut self,
+        only: Option<RotationScope>,
+        also_finishes: bool,
+    ) -> Result<bool, Failure> {
+        let path = self.next_path.display();
+        match (&self.next, only) {
+            (None, _) => {}
+            (Some(next), _) if next.keys_retired_in(&self.current.secrets).is_empty() => {
+                if also_finishes {
+                    return Ok(false);
+                }
+                return Err(Failure::refused(format!(
+                    "the secrets file already has the keys in {path}: the last rotation is being finished"
+                ))
+                .with_next_step("run machinectl rotate finish; if that has succeeded already, delete the file"));
+            }
+            (Some(_), Some(only)) if self.scopes() != [only] => {
+                return Err(Failure::usage(format!(
+                    "--only {} does not match the rotation that {path} belongs to",
+                    only.as_str()
+                ))
+                .with_next_step("omit --only to continue that rotation"));
+            }
+            (Some(_), _) => {
+                crate::tell!("continuing the rotation to the keys in {path}");
+                return Ok(false);
+            }
+        }
+        let scopes = only.map_or(RotationScope::ALL.to_vec(), |only| vec![only]);
+        let next = generate_successor_secrets(&self.current.secrets, &scopes, SystemTime::now());
+        self.next = Some(next.map_err(|error| generate_failure(&error))?);
+        // Fail now if `rotate finish` could not edit a file later.
+        self.edited_files().map(|_| true)
+    }
+
+    pub fn save_new_keys(&self) -> Result<(), Failure> {
+        let content = self.secrets_file_with_new_keys()?;
+        files::write_if_absent_or_forced(&self.next_path, &content, FilePermissions::Owner, false)?;
+        crate::tell!(
+            "wrote the new keys to {}; keep this file as safe as the secrets, because the rotation cannot be finished without it",
+            self.next_path.display()
+        );
+        Ok(())
+    }
+
+    /// Returns the role of a machine according to the directory's configs.
+    pub fn role_in_configs(&self, hostname: &str) -> Option<Role> {
+        let mut configs = self.configs.iter().map(|(_, bundle)| &bundle.config);
+        let config = configs.find(|config| config.hostname().as_str() == hostname)?;
+        Some(config.role())
+    }
+
+    /// The current secrets supply every other field, because they may have changed since `rotate start`.
+    fn secrets_file_with_new_keys(&self) -> Result<Vec<u8>, Failure> {
+        let current = &self.current;
+        let text = self.text_with_new_keys(&current.path, &current.text, &current.secrets, None)?;
+        current.encode_like(&text, &self.args.keys)
+    }
+
+    fn text_with_new_keys(
+        &self,
+        path: &Path,
+        text: &Secret,
+        own: &ClusterSecrets,
+        config: Option<&MachineConfig>,
+    ) -> Result<Secret, Failure> {
+        let new = with_signing_keys_of(own, config, self.new_secrets(), SystemTime::now());
+        let new = new.map_err(|error| generate_failure(&error))?;
+        let edited = replace_signing_keys_in_yaml(text, &new);
+        if differs_only_by_secrets_change(text, &edited, |secrets| *secrets = new.clone()) {
+            return Ok(edited);
+        }
+        // A secrets file has no other document, so it can be written again as a whole.
+        if config.is_none() {
+            return Ok(machine_config::generate::render_secrets_yaml(&new));
+        }
+        Err(Failure::refused(format!(
+            "cannot write the new keys into {}: its ClusterSecrets are not in the format that machinectl writes",
+            path.display()
+        ))
+        .with_next_step("start each top-level field of that document on a line of its own"))
+    }
+
+    /// Returns the new content of each file that still has an old key, the secrets file first.
+    /// Secrets from standard input go to the next secrets' file instead.
+    pub fn edited_files(&self) -> Result<Vec<FileEdit>, Failure> {
+        let is_outdated = |own| !self.new_secrets().keys_retired_in(own).is_empty();
+        let mut edits = Vec::new();
+        if is_outdated(&self.current.secrets) {
+            let path = if self.current.is_stdin() {
+                &self.next_path
+            } else {
+                &self.current.path
+            };
+            edits.push((path.clone(), self.secrets_file_with_new_keys()?));
+        }
+        for (path, bundle) in &self.configs {
+            if let Some(own) = bundle.secrets.as_ref().filter(|own| is_outdated(own)) {
+                let text = Secret::new(files::read_text(path)?);
+                let text = self.text_with_new_keys(path, &text, own, Some(&bundle.config))?;
+                edits.push((path.clone(), text.expose().as_bytes().to_vec()));
+            }
+        }
+        Ok(edits)
+    }
+
+    pub fn write_edited_files(&self, edits: Vec<FileEdit>) -> Result<(), Failure> {
+        for (path, content) in edits {
+            let content = zeroize::Zeroizing::new(content);
+            if path == self.current.path {
+                files::back_up_if_changed(&path, &content)?;
+            }
+            files::write_atomically(&path, &content, FilePermissions::Owner)?;
+            crate::tell!("wrote {}", path.display());
+        }
+        Ok(())
+    }
+
+    /// Removes the next secrets' file, unless it is the only copy of the new keys.
+    pub fn remove_next_secrets(&self) -> Result<(), Failure> {
+        let path = self.next_path.display();
+        if self.next.is_none() {
+            return Ok(());
+        }
+        if self.current.is_stdin() {
+            crate::tell!(
+                "replace your stored secrets with the content of {path}, and then delete that file"
+            );
+            return Ok(());
+        }
+        std::fs::remove_file(&self.next_path).map_err(|error| {
+            let why = files::describe_io_error(&error);
+            Failure::failed(format!("cannot remove {path}: {why}"))
+                .with_next_step("the rollout has started; delete the file yourself")
+        })
+    }
+
+    /// Lists the confidential fields of the secrets that this rotation leaves as they are.
+    pub fn unrotated_fields(&self) -> Vec<&'static str> {
+        let (secrets, rotated) = (&self.current.secrets, self.scopes());
+        let other_scopes = RotationScope::ALL
+            .into_iter()
+            .filter(|scope| !rotated.contains(scope));
+        let keys = other_scopes.flat_map(|scope| secrets.signing_keys(scope).into_keys());
+        let others = [
+            ("encryptionKey", secrets.encryption.key.is_some()),
+            ("diskRecoverySecret", true),
+            ("bootstrapToken", secrets.bootstrap_token.is_some()),
+            ("externalEtcd", secrets.external_etcd.is_some()),
+            ("registries", !secrets.registries.is_empty()),
+            ("proxy", secrets.proxy.is_some()),
+            ("backupStore", secrets.backup_store.is_some()),
+        ];
+        let others = others
+            .into_iter()
+            .filter_map(|(name, is_set)| is_set.then_some(name));
+        keys.map(|kind| kind.field_name()).chain(others).collect()
+    }
+}
+
+/// Inserts `.next` after the first part of the file's name, so that the name still matches the rules
+/// of SOPS and Git: `secrets.sops.yaml` becomes `secrets.next.sops.yaml`.
+fn next_secrets_path(secrets: &Path) -> PathBuf {
+    let name = secrets.file_name().unwrap_or_default().to_string_lossy();
+    let dot = name.char_indices().skip(1).find(|(_, c)| *c == '.');
+    let (stem, extensions) = name.split_at(dot.map_or(name.len(), |(at, _)| at));
+    secrets.with_file_name(format!("{stem}.next{extensions}"))
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let both = one.canonicalize().ok().zip(other.canonicalize().ok());
+    both.is_some_and(|(one, other)| one == other)
+}
+
+fn generate_failure(error: &GenerateError) -> Failure {
+    match error {
+        GenerateError::IncompleteSecrets { missing } => Failure::refused(format!(
+            "cannot rotate the keys: the secrets have no {missing}"
+        ))
+        .with_next_step("use the cluster's full secrets file"),
+        GenerateError::Pki(cause) => {
+            Failure::failed(format!("cannot generate the new keys: {cause}"))
+        }
+        other => Failure::failed(other.to_string()),
+    }
+}
+
+/// Refuses to give a new machine keys that the `secrets.yaml` next to its config lists as retired,
+/// and warns if a rotation is in progress. A new machine has no record of any rotation.
+pub(in crate::commands) fn check_keys_of_new_machine(
+    document: &ConfigDocument,
+) -> Result<(), Failure> {
+    let Some(own) = &document.bundle.secrets else {
+        return Ok(());
+    };
+    let retired_by = |path: &Path| {
+        let text = files::read_up_to_config_limit(path)
+            .ok()
+            .map(zeroize::Zeroizing::new)?;
+        let secrets = machine_config::parse_secrets_file(&text).ok()?;
+        secrets.keys_retired_in(own).first().copied()
+    };
+    let secrets = document.path.with_file_name("secrets.yaml");
+    if let Some(kind) = retired_by(&secrets) {
+        return Err(Failure::refused(format!(
+            "cannot configure a new machine with {}: according to {}, a rotation has retired its {kind}",
+            document.path.display(),
+            secrets.display()
+        ))
+        .with_next_step("use the config that machinectl rotate finish wrote, or generate the config again with the new secrets; recreate the machine's enrolment bundle, seed or installer image too"));
+    }
+    if retired_by(&next_secrets_path(&secrets)).is_some() {
+        crate::tell!(
+            "warning: a rotation is in progress, and {} gets the old keys; run machinectl rotate start again as soon as the machine has joined",
+            document.hostname()
+        );
+    }
+    Ok(())
+}
