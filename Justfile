@@ -203,7 +203,7 @@ qemu:
 [private]
 e2e-namespaces filter="": (run-suite "namespaces" filter)
 
-# key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | 30 min
+# CA and key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | 90 min
 [private]
 e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
@@ -211,7 +211,7 @@ e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namesp
 [private]
 e2e-booted filter="": test-images (run-suite "stories" filter)
 
-# faults, joining workers, volumes, RAID1, encryption, add-ons, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
+# faults, joining workers, volumes, RAID1, encryption, CA rotation, add-ons, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
 [private]
 e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
     @.ci/tool docker-registry >/dev/null

@@ -250,6 +250,29 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives a powered-off machine a new enrolment bundle, from the cluster's current secrets.
+    pub fn renew_enrolment_bundle(&mut self, name: &str) -> anyhow::Result<()> {
+        let (home, address) = (self.home().to_owned(), self.node_ref(name)?.address.clone());
+        let (secrets, file) = (
+            self.documents.join("secrets.yaml"),
+            home.join("renewed.pem"),
+        );
+        let [secrets, path] = [&secrets, &file].map(|path| path.display().to_string());
+        let generate = [
+            "gen",
+            "enrolment",
+            name,
+            "--secrets",
+            &secrets,
+            "-o",
+            &path,
+            "--force",
+        ];
+        self.machinectl(&generate, 30)?;
+        *self.node(name)? = Node::new(&home, name, &address, &std::fs::read(file)?)?;
+        Ok(())
+    }
+
     /// Allows shifting the clock of machines that are powered on afterwards. Every clock read then
     /// needs a system call, which is slightly slower.
     pub fn enable_clock_shifting(&mut self) {

@@ -53,17 +53,28 @@ impl LocalEtcdctl<'_> {
         Ok(self.run(&words, deadline)?.stdout.trim().to_owned())
     }
 
+    /// Whether the member answers a client that uses the CA and the health check's certificate in
+    /// `pki`, which is a copy of etcd's PKI directory.
+    pub fn accepts(&self, pki: &Path, deadline: &Deadline) -> anyhow::Result<bool> {
+        Ok(self.run_with(pki, &["get", "any"], deadline)?.code == 0)
+    }
+
     fn run(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<CommandOutput> {
+        self.run_with(&self.0.path(PKI)?, args, deadline)
+    }
+
+    fn run_with(
+        &self,
+        pki: &Path,
+        args: &[&str],
+        deadline: &Deadline,
+    ) -> anyhow::Result<CommandOutput> {
         let [nsenter, inside] = self.0.network_prefix();
-        let pki = |name: &str| Ok::<_, anyhow::Error>(self.0.path(PKI)?.join(name));
-        let option = |name: &str, file: &str| {
-            let file = pki(file)?;
-            Ok::<_, anyhow::Error>(format!("--{name}={}", file.display()))
-        };
+        let option = |name: &str, file: &str| format!("--{name}={}", pki.join(file).display());
         let options = [
-            option("cacert", "ca.crt")?,
-            option("cert", "healthcheck-client.crt")?,
-            option("key", "healthcheck-client.key")?,
+            option("cacert", "ca.crt"),
+            option("cert", "healthcheck-client.crt"),
+            option("key", "healthcheck-client.key"),
         ];
         let mut words = vec![inside.as_str(), "etcdctl", "--command-timeout=3s"];
         words.push("--endpoints=https://127.0.0.1:2379");

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
@@ -29,14 +30,23 @@ struct Counters {
 impl Load {
     /// Starts the readers. They run until they are stopped, for at most `seconds`.
     pub fn start(cluster: &Cluster, seconds: u64) -> Self {
+        Self::with_readers(cluster, seconds, 3, Duration::ZERO)
+    }
+
+    /// Starts a single reader that sends one request per second, for tests that run a long time.
+    pub fn once_a_second(cluster: &Cluster, seconds: u64) -> Self {
+        Self::with_readers(cluster, seconds, 1, Duration::from_secs(1))
+    }
+
+    fn with_readers(cluster: &Cluster, seconds: u64, count: usize, interval: Duration) -> Self {
         let counters = Arc::<Counters>::default();
         let kubeconfig = cluster.home().join("kubeconfig");
         let reader = |_| {
             let (counters, kubeconfig) = (Arc::clone(&counters), kubeconfig.clone());
             let programs = cluster.programs.clone();
-            std::thread::spawn(move || read(&programs, &kubeconfig, &counters, seconds))
+            std::thread::spawn(move || read(&programs, &kubeconfig, &counters, seconds, interval))
         };
-        let readers = (0..3).map(reader).collect();
+        let readers = (0..count).map(reader).collect();
         Self { counters, readers }
     }
 
@@ -67,12 +77,14 @@ fn read(
     kubeconfig: &Path,
     counters: &Counters,
     seconds: u64,
+    interval: Duration,
 ) -> anyhow::Result<()> {
     let request = ["--request-timeout=30s", "get", "--raw"];
     let request = [&request[..], &["/api/v1/namespaces/default"]].concat();
     let env = [("KUBECONFIG", kubeconfig)];
     let deadline = Deadline::new(seconds, "the test to stop the readers");
     while !counters.stop.load(Ordering::Relaxed) {
+        let started = Instant::now();
         let command = programs.operator_command("kubectl");
         let command: Vec<_> = command.iter().map(String::as_str).collect();
         let words = [&command[1..], &request].concat();
@@ -82,6 +94,7 @@ fn read(
             eprintln!("failed: {}", output.stderr.trim());
             counters.failed.fetch_add(1, Ordering::Relaxed);
         }
+        std::thread::sleep(interval.saturating_sub(started.elapsed()));
     }
     Ok(())
 }

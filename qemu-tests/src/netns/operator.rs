@@ -2,6 +2,7 @@
 //! namespace, and waiting for conditions.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -54,6 +55,20 @@ impl Cluster {
             &env,
             seconds,
         )
+    }
+
+    /// Returns a command that runs a program in the operator's network namespace, with the operator's
+    /// contexts. `machinectl` stands for the binary under test.
+    pub fn operator_command(&self, program: &str) -> anyhow::Result<Command> {
+        let program = match program {
+            "machinectl" => machinectl()?,
+            other => other.to_owned(),
+        };
+        let words = self.programs.operator_command(&program);
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).stdin(Stdio::null());
+        command.env("MACHINECTL_CONFIG", self.home().join("contexts.yaml"));
+        Ok(command)
     }
 
     /// Like [`Self::machinectl_output`], but without logging. Use it for polling.
