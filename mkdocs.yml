@@ -90,6 +90,8 @@ nav:
           - operations/etcd-topologies.md
       - Security:
           - operations/certificates.md
+          - operations/rotation.md
+          - operations/secrets-leaked.md
           - operations/kubelet-serving.md
           - operations/release-keys.md
       - Monitor and troubleshoot:
