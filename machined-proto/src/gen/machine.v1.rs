@@ -341,6 +341,21 @@ pub struct ApplyConfigResponse {
     /// When a config in try mode will be reverted. 0 in other modes.
     #[prost(int64, tag = "4")]
     pub revert_at_ms: i64,
+    /// Set for a dry run. Older agents do not set it.
+    #[prost(message, optional, tag = "5")]
+    pub comparison: ::core::option::Option<ConfigComparison>,
+}
+/// Compares a submitted config with the active config by meaning. Comments and layout are ignored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigComparison {
+    #[prost(bool, tag = "1")]
+    pub config_differs: bool,
+    /// A worker's machineIdentity is ignored, because a new one is issued whenever its secrets are generated.
+    #[prost(bool, tag = "2")]
+    pub secrets_differ: bool,
+    /// Human-readable descriptions of the changes that would take effect only after a reboot.
+    #[prost(string, repeated, tag = "3")]
+    pub next_boot: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmConfigRequest {
@@ -1047,6 +1062,9 @@ pub struct GetMinorsResponse {
     /// Why the last minor version upgrade was rolled back. Empty if it was not.
     #[prost(string, tag = "4")]
     pub went_back: ::prost::alloc::string::String,
+    /// Whether the machine has been in a Kubernetes cluster since its last reset. Older agents do not set it.
+    #[prost(bool, optional, tag = "5")]
+    pub has_joined: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartMinor {
@@ -1380,9 +1398,34 @@ pub struct DeleteNodeRequest {
     /// reset can no longer be cancelled.
     #[prost(string, tag = "2")]
     pub order: ::prost::alloc::string::String,
+    /// Delete the Node without that annotation, provided that the Node is not Ready. For a machine that no longer exists.
+    #[prost(bool, tag = "3")]
+    pub not_ready: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteNodeResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNodesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListNodesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<KubernetesNode>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KubernetesNode {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub ready: bool,
+    #[prost(bool, tag = "3")]
+    pub control_plane: bool,
+    /// Whether the Node reports machined as its OS.
+    #[prost(bool, tag = "4")]
+    pub runs_machined: bool,
+    /// The ID of the reset that has marked the Node for deletion. Empty if there is none.
+    #[prost(string, tag = "5")]
+    pub reset_operation: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignCertificateRequest {
     /// A PKCS#10 request in PEM, at most 8 KiB. Only its public key is used. The new certificate gets the names in the
@@ -3183,6 +3226,31 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "DeleteNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the cluster's Kubernetes Nodes. Control planes only.
+        pub async fn list_nodes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/ListNodes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "ListNodes"));
+            self.inner.unary(req, path, codec).await
+        }
         /// These three calls manage the bootstrap tokens that kubeadm join uses. Control planes only.
         pub async fn create_token(
             &mut self,
@@ -3584,6 +3652,14 @@ pub mod machine_service_server {
             request: tonic::Request<super::DeleteNodeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DeleteNodeResponse>,
+            tonic::Status,
+        >;
+        /// Lists the cluster's Kubernetes Nodes. Control planes only.
+        async fn list_nodes(
+            &self,
+            request: tonic::Request<super::ListNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         >;
         /// These three calls manage the bootstrap tokens that kubeadm join uses. Control planes only.
@@ -5447,6 +5523,51 @@ pub mod machine_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/ListNodes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListNodesSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::ListNodesRequest>
+                    for ListNodesSvc<T> {
+                        type Response = super::ListNodesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListNodesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::list_nodes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListNodesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

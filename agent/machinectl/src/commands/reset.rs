@@ -195,6 +195,7 @@ async fn delete_node(
     let request = &DeleteNodeRequest {
         name: response.node,
         order: response.order,
+        not_ready: false,
     };
     let mut others = session.all_targets();
     others.retain(|other| {

@@ -896,6 +896,9 @@ impl MachineService for FakeMachine {
     async fn delete_node(&self, _: Request<DeleteNodeRequest>) -> Answer<DeleteNodeResponse> {
         answer(DeleteNodeResponse {})
     }
+    async fn list_nodes(&self, _: Request<ListNodesRequest>) -> Answer<ListNodesResponse> {
+        answer(ListNodesResponse::default())
+    }
 }
 
 /// Returns a snapshot in etcd's format: the data followed by its SHA-256 digest.

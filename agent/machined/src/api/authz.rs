@@ -102,6 +102,7 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.MachineService/EtcdStatus", READER),
     ("/machine.v1.MachineService/EtcdBackups", READER),
     ("/machine.v1.MachineService/GetMinors", READER),
+    ("/machine.v1.MachineService/ListNodes", READER),
     ("/machine.v1.RolloutService/GetRollout", READER),
     ("/machine.v1.RaidService/GetRaidStatus", READER),
     ("/machine.v1.KeyRotationService/GetKeyRotation", READER),

@@ -1,6 +1,7 @@
 //! Implements the config API calls: apply, confirm, get, history and rollback. The rules for
 //! allowed changes are defined elsewhere.
 
+mod comparison;
 mod key_removal;
 
 use machine_plan::config_change::{
@@ -164,6 +165,9 @@ fn check_and_store(
             diff,
             changed,
             revert_at_ms: 0,
+            comparison: current
+                .filter(|_| dry_run)
+                .map(|current| comparison::compare(&current.bundle, &new.bundle)),
         };
         return Ok(ApplyOutcome {
             response,
@@ -187,6 +191,7 @@ fn check_and_store(
         diff,
         changed,
         revert_at_ms,
+        comparison: None,
     };
     Ok(ApplyOutcome {
         response,

@@ -10,6 +10,7 @@ use machine_node::etcd::SnapshotStream;
 use machine_node::etcd::backup::folder::BackupMetadata;
 use machine_node::kube::tokens::{BootstrapTokenInfo, TokenError};
 use machine_node::ledger::RespondingPeers;
+use machine_node::provision::reset::node::NodeSummary;
 use machine_node::upgrade::release::{self, InstalledVersions};
 use machine_node::{DrainPreview, NodeError};
 use machine_plan::etcd_health::ObservedEtcdCluster;
@@ -156,6 +157,10 @@ pub trait ResetControl: Send + Sync {
     fn storage(&self, config: MachineConfig) -> BoxFuture<'_, StorageInventory>;
     /// Deletes the Node of another machine, if the given reset operation has marked it.
     fn delete_node(&self, name: String, operation_id: String) -> BoxFuture<'_, anyhow::Result<()>>;
+    /// Deletes the Node of a machine that no longer exists. A Ready Node is never deleted.
+    fn delete_node_if_not_ready(&self, name: String) -> BoxFuture<'_, anyhow::Result<()>>;
+    /// Lists the cluster's Nodes.
+    fn list_nodes(&self) -> BoxFuture<'_, anyhow::Result<Vec<NodeSummary>>>;
 }
 
 /// Reports the state of the system disks, and repairs their mirror.

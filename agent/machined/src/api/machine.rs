@@ -562,4 +562,11 @@ impl MachineService for MachineHandler {
         .await?;
         Ok(Response::new(v1::DeleteNodeResponse {}))
     }
+
+    async fn list_nodes(
+        &self,
+        _: Request<v1::ListNodesRequest>,
+    ) -> RpcResult<v1::ListNodesResponse> {
+        self.handle_list_nodes().await.map(Response::new)
+    }
 }

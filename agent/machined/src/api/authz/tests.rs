@@ -68,7 +68,7 @@ fn every_api_method_requires_the_expected_role() {
                 | "Reset" | "DeleteNode",
             ) => ADMIN,
             ("machine.v1.MachineService", "SignCertificate") => RequiredAccess::Machine,
-            ("machine.v1.MachineService", "GetMinors")
+            ("machine.v1.MachineService", "GetMinors" | "ListNodes")
             | ("machine.v1.RolloutService", "GetRollout") => READER,
             ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
             ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,

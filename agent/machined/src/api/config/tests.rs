@@ -59,6 +59,34 @@ async fn config_change_is_accepted_and_returns_a_diff_without_secrets() {
 }
 
 #[tokio::test]
+async fn dry_run_compares_by_meaning_and_predicts_reboots() {
+    let directory = tempfile::tempdir().unwrap();
+    let ledger = configured(directory.path());
+    let compare = async |from: &str, to: &str| {
+        let dry_run = v1::ApplyConfigRequest {
+            dry_run: true,
+            ..request(&cluster().control_plane.replacen(from, to, 1))
+        };
+        let response = apply_as_alice(&ledger, dry_run).await.unwrap().response;
+        assert!(response.changed);
+        let found = response.comparison.unwrap();
+        (
+            found.config_differs,
+            found.secrets_differ,
+            found.next_boot.len(),
+        )
+    };
+    assert_eq!(
+        compare("hostname: cp1", "hostname: 'cp1' # a comment").await,
+        (false, false, 0)
+    );
+    let arguments = "hostname: cp1\n  kernelArguments: [mitigations=auto]";
+    assert_eq!(compare("hostname: cp1", arguments).await, (true, false, 1));
+    let password = "proxy: {username: a, password: correct-horse}\nmachineCA:";
+    assert_eq!(compare("machineCA:", password).await, (false, true, 0));
+}
+
+#[tokio::test]
 async fn applying_an_unchanged_config_creates_no_generation() {
     let directory = tempfile::tempdir().unwrap();
     let ledger = configured(directory.path());

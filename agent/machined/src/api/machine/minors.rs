@@ -40,6 +40,7 @@ impl MachineHandler {
             kubernetes: bundled.kubernetes.into_iter().map(Into::into).collect(),
             etcd: bundled.etcd.into_iter().map(Into::into).collect(),
             parts,
+            has_joined: Some(ledger.pinned_versions().is_kubernetes_pinned()),
             went_back: ledger.pinned_versions().went_back.unwrap_or_default(),
         }
     }

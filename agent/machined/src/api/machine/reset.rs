@@ -1,5 +1,5 @@
-//! Handlers for `Reset` and `DeleteNode`. All preflight checks run before the reset operation is
-//! stored.
+//! Handlers for `Reset`, `DeleteNode` and `ListNodes`. All preflight checks run before the reset
+//! operation is stored.
 
 use anyhow::anyhow;
 use machine_node::ledger::BootstrapState;
@@ -168,6 +168,21 @@ impl MachineHandler {
             .collect())
     }
 
+    pub(super) async fn handle_list_nodes(&self) -> Result<v1::ListNodesResponse, Status> {
+        let nodes = self.parts.control.list_nodes().await;
+        let nodes = nodes.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+        let nodes = nodes.into_iter().map(|node| v1::KubernetesNode {
+            name: node.name,
+            ready: node.ready,
+            control_plane: node.control_plane,
+            runs_machined: node.runs_machined,
+            reset_operation: node.reset_operation.unwrap_or_default(),
+        });
+        Ok(v1::ListNodesResponse {
+            nodes: nodes.collect(),
+        })
+    }
+
     pub(super) async fn handle_delete_node(
         &self,
         peer: &Peer,
@@ -177,11 +192,12 @@ impl MachineHandler {
             Status::invalid_argument("cannot delete the Node: name is not a valid node name")
         })?;
         let record = AuditRecord::new(peer, "DeleteNode").with_object(format!("node {name}"));
-        let deleted = self
-            .parts
-            .control
-            .delete_node(request.name, request.order)
-            .await;
+        let control = &self.parts.control;
+        let deleted = if request.not_ready {
+            control.delete_node_if_not_ready(request.name).await
+        } else {
+            control.delete_node(request.name, request.order).await
+        };
         self.write_result_to_audit_log(
             record,
             deleted.map_err(|e| Status::failed_precondition(e.to_string())),

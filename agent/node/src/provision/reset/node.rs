@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::kube::access::cluster_access;
 use crate::kube::{
-    ClusterAccess, KubeApi, KubeClient, KubeError, NodeObject, PatchType, node_path,
+    ClusterAccess, KubeApi, KubeClient, KubeError, NodeObject, ObjectList, PatchType, node_path,
 };
 use crate::ledger::ConfigEntry;
 
@@ -37,6 +37,39 @@ pub enum DeregisterError {
     Timeout,
     #[error("refusing to delete the Node: Node {name} is not marked as reset by this operation")]
     NotMarked { name: String },
+    #[error("refusing to delete the Node: Node {name} is Ready, so its machine still runs")]
+    StillReady { name: String },
+}
+
+/// The facts about a Node that decide whether a machine may be enrolled under its name or removed.
+#[derive(Debug, Clone)]
+pub struct NodeSummary {
+    pub name: String,
+    pub ready: bool,
+    pub control_plane: bool,
+    pub runs_machined: bool,
+    /// The ID of the reset operation that has annotated the Node.
+    pub reset_operation: Option<String>,
+}
+
+/// Lists all Nodes. The list is read from etcd, because a cached list may lack a new Node.
+pub async fn list_node_summaries(client: &KubeClient) -> Result<Vec<NodeSummary>, KubeError> {
+    let nodes = client
+        .get::<ObjectList<NodeObject>>("/api/v1/nodes")
+        .await?;
+    let summary = |node: NodeObject| NodeSummary {
+        ready: is_ready(&node),
+        control_plane: node.to_observed_peer().control_plane,
+        runs_machined: node.status.node_info.os_image.starts_with("machined"),
+        reset_operation: node.metadata.annotations.get(RESET_ANNOTATION).cloned(),
+        name: node.metadata.name,
+    };
+    Ok(nodes.items().into_iter().map(summary).collect())
+}
+
+fn is_ready(node: &NodeObject) -> bool {
+    node.ready_condition()
+        .is_some_and(|ready| ready.status == "True")
 }
 
 /// Annotates this machine's Node as reset. A control plane machine also deletes the Node, through
@@ -79,25 +112,43 @@ pub async fn delete_node_if_marked_reset(
     name: &str,
     operation_id: &str,
 ) -> Result<(), DeregisterError> {
+    delete_node_unless(client, name, |node| {
+        let marked_by = node.metadata.annotations.get(RESET_ANNOTATION);
+        let name = name.to_owned();
+        (marked_by.is_none_or(|by| by != operation_id))
+            .then_some(DeregisterError::NotMarked { name })
+    })
+    .await
+}
+
+/// Deletes the Node of a machine that no longer exists. A Ready Node is never deleted.
+pub async fn delete_node_if_not_ready(
+    client: &KubeClient,
+    name: &str,
+) -> Result<(), DeregisterError> {
+    delete_node_unless(client, name, |node| {
+        let name = name.to_owned();
+        is_ready(node).then_some(DeregisterError::StillReady { name })
+    })
+    .await
+}
+
+/// Deletes exactly the Node that `refusal` has checked, unless `refusal` returns an error.
+async fn delete_node_unless(
+    client: &KubeClient,
+    name: &str,
+    refusal: impl FnOnce(&NodeObject) -> Option<DeregisterError>,
+) -> Result<(), DeregisterError> {
     let path = node_path(name);
-    let metadata = match client.get::<NodeObject>(&path).await {
-        Ok(node) => node.metadata,
+    let node = match client.get::<NodeObject>(&path).await {
+        Ok(node) => node,
         Err(error) => return ignore_not_found(Err(error)),
     };
-    if metadata
-        .annotations
-        .get(RESET_ANNOTATION)
-        .is_none_or(|by| by != operation_id)
-    {
-        return Err(DeregisterError::NotMarked {
-            name: name.to_owned(),
-        });
+    if let Some(error) = refusal(&node) {
+        return Err(error);
     }
-    ignore_not_found(
-        client
-            .delete_with_options(&path, &json!({ "preconditions": { "uid": metadata.uid } }))
-            .await,
-    )
+    let options = json!({ "preconditions": { "uid": node.metadata.uid } });
+    ignore_not_found(client.delete_with_options(&path, &options).await)
 }
 
 /// Treats "not found" as success, because the goal is to remove the Node.

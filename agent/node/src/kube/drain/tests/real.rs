@@ -131,6 +131,21 @@ async fn drain_evicts_pods_and_respects_pod_disruption_budgets() {
     uncordon(Ok(client.clone()), "cp1").await.unwrap();
     assert_eq!(cordon_state("cp1").await, (false, false));
 
+    // The Node of a machine that is gone is deleted only once it is not Ready.
+    use crate::provision::reset::node::{delete_node_if_not_ready, list_node_summaries};
+    for (status, is_kept) in [("True", true), ("Unknown", false)] {
+        let patch = json!({ "status": { "conditions": [{ "type": "Ready", "status": status }] } });
+        let path = format!("{}/status", node_path("cp1"));
+        client.patch(&path, PatchType::Merge, &patch).await.unwrap();
+        assert_eq!(
+            delete_node_if_not_ready(&client, "cp1").await.is_err(),
+            is_kept
+        );
+        let nodes = list_node_summaries(&client).await.unwrap();
+        let node = nodes.iter().find(|node| node.name == "cp1");
+        assert_eq!(node.map(|node| node.ready), is_kept.then_some(true));
+    }
+
     // A reset deletes the Node only if the machine has annotated it with the same operation ID.
     let delete = async |operation| {
         crate::provision::reset::node::delete_node_if_marked_reset(&client, "w1", operation).await
