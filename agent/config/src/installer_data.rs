@@ -19,7 +19,7 @@ pub const DATA_AREA_MARKERS: [&str; 2] = ["machined medium 1 disk\n", "machined 
 pub const DATA_AREA_SIZE_BYTES: usize = 8 << 20;
 
 /// The data that an operator has embedded in an installer image.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InstallerData {
     /// The enrolment bundle, which authenticates machines that wait for their first config.
@@ -36,7 +36,7 @@ pub struct InstallerData {
 }
 
 /// A config in an installer image, and the machine that it is for.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EmbeddedConfig {
     /// The machine's serial number, UUID or MAC address, or `None` for any machine. A

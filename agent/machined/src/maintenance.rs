@@ -19,6 +19,7 @@ use machine_node::{EventSink, boot};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{self, AuditLog, EnrolmentAuthMethod, MaintenanceModeOutcome};
 use crate::clock;
@@ -53,13 +54,59 @@ pub async fn run_until_machine_has_config(
         installer,
         settings,
     });
+    let serve = |anchor, stop| {
+        let (socket, ledger, board) = (socket.clone(), ledger.clone(), board.clone());
+        Box::pin(wait_for_config(
+            socket,
+            anchor,
+            ledger,
+            audit.clone(),
+            board,
+            installer.clone(),
+            stop,
+        ))
+    };
+    let serve_with_any_anchor = async {
+        if matches!(anchor, EnrolmentAuthMethod::Credential(_)) {
+            return serve(anchor, stop).await;
+        }
+        // A seed may appear at any time, and its bundle then replaces the enrolment code.
+        let stop_code = stop.child_token();
+        let mut with_code = serve(anchor, stop_code.clone());
+        let anchor = tokio::select! {
+            ended = &mut with_code => return ended,
+            anchor = anchor_from_seed(&shown_code) => anchor,
+        };
+        stop_code.cancel();
+        match with_code.await? {
+            MaintenanceModeOutcome::Stopped => serve(anchor, stop).await,
+            enrolled => Ok(enrolled),
+        }
+    };
     tokio::select! {
-        ended = wait_for_config(socket, anchor, ledger, audit, board, installer, stop) => ended,
-        never = announce_addresses(shown_code) => match never {},
+        ended = Box::pin(serve_with_any_anchor) => ended,
+        never = announce_addresses(Arc::clone(&shown_code)) => match never {},
+    }
+}
+
+/// Waits for a NoCloud seed with a valid enrolment bundle, and removes the code from the console.
+async fn anchor_from_seed(shown_code: &DisplayedCode) -> EnrolmentAuthMethod {
+    loop {
+        let bundle = sources::wait_for_seed_bundle().await;
+        match bundle_anchor(&bundle, "the NoCloud seed's enrolment bundle") {
+            Ok(anchor) => {
+                *shown_code.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                boot::write_to_consoles("machined: using the NoCloud seed's enrolment bundle");
+                return anchor;
+            }
+            Err(error) => boot::write_to_consoles(&format!("machined: {error:#}")),
+        }
+        tokio::time::sleep(sources::SOURCE_RETRY_DELAY).await;
     }
 }
 
 /// The installer of a machine that has booted from an installer image, with the image's settings.
+#[derive(Clone)]
 struct RunningInstaller {
     installer: Arc<Installer>,
     settings: InstallerData,
@@ -80,12 +127,12 @@ async fn wait_for_config(
         settings,
     }) = installer
     {
-        tokio::spawn(unattended::run_unattended_install(
+        let _unattended = AbortOnDropHandle::new(tokio::spawn(unattended::run_unattended_install(
             Arc::clone(&installer),
             settings,
             has_enrolment,
             Arc::clone(&board),
-        ));
+        )));
         return Ok(api::serve_enrolment(
             socket,
             anchor,
@@ -194,10 +241,15 @@ fn choose_trust_anchor(
         )),
         None => sources::read_credential("machined.enrolment")?,
     };
-    let Some((bundle, description)) = given else {
-        return Ok(console_code_anchor(shown_code));
-    };
-    let anchor = EnrolmentAuthMethod::from_bundle(&bundle)
+    match given {
+        Some((bundle, description)) => bundle_anchor(&bundle, &description),
+        None => Ok(console_code_anchor(shown_code)),
+    }
+}
+
+/// Parses an enrolment bundle, and prints the console banner without an enrolment code.
+fn bundle_anchor(bundle: &Secret, description: &str) -> anyhow::Result<EnrolmentAuthMethod> {
+    let anchor = EnrolmentAuthMethod::from_bundle(bundle)
         .with_context(|| format!("cannot use {description}"))?;
     if let EnrolmentAuthMethod::Credential(own) = &anchor {
         let certificates = own.client_ca_pem.iter().chain([&own.certificate_pem]);

@@ -17,6 +17,9 @@ use crate::storage::disks::SEED_DEVICE;
 /// The delay before a failed config source is tried again.
 pub const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
+/// How often a machine that shows an enrolment code checks whether a seed has been attached.
+const SEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A config found at boot, and the source that provided it.
 #[derive(Debug)]
 pub struct DiscoveredConfig {
@@ -53,6 +56,9 @@ pub async fn find_initial_config(
     // Apply the seed's network even with an enrolment bundle: like a DHCP lease, an address grants
     // no access.
     seed_network::store_and_apply_seed_network(network_config).await;
+    // `wait_for_seed_bundle` handles user-data that is an enrolment bundle.
+    let user_data = user_data.filter(|text| !text.as_ref().is_ok_and(seed::is_enrolment_bundle));
+    let has_seed_config = user_data.is_some();
     if !has_enrolment && let Some(text) = user_data {
         let source = "NoCloud seed";
         return Ok(Some(DiscoveredConfig {
@@ -63,7 +69,7 @@ pub async fn find_initial_config(
     let cmdline = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
     let Some(config_url) = fetch::parse_config_url(&cmdline)? else {
         anyhow::ensure!(
-            !has_enrolment || !Path::new(SEED_DEVICE).exists(),
+            !has_seed_config,
             "the NoCloud seed's user-data is ignored, because this machine has an enrolment bundle: send the config with machinectl, or \
              remove the bundle"
         );
@@ -71,6 +77,22 @@ pub async fn find_initial_config(
     };
     let (text, source) = (fetch::download_config(config_url).await?, "URL");
     Ok(Some(DiscoveredConfig { text, source }))
+}
+
+/// Waits until a NoCloud seed is attached whose `user-data` is an enrolment bundle, and returns the
+/// bundle. [`find_initial_config`] reports a seed that cannot be read.
+pub async fn wait_for_seed_bundle() -> Secret {
+    loop {
+        let pause = match seed::read_nocloud_seed(Path::new(SEED_DEVICE)).await {
+            Ok(None) => SEED_POLL_INTERVAL,
+            Ok(Some(seed::NoCloudSeed {
+                user_data: Ok(text),
+                ..
+            })) if seed::is_enrolment_bundle(&text) => return text,
+            Ok(Some(_)) | Err(_) => SOURCE_RETRY_DELAY,
+        };
+        tokio::time::sleep(pause).await;
+    }
 }
 
 /// Reads a systemd credential of this unit. Returns its text and a description for messages, or

@@ -29,6 +29,9 @@ pub async fn read_nocloud_seed(device: &Path) -> anyhow::Result<Option<NoCloudSe
     if !device.exists() {
         return Ok(None);
     }
+    // Two readers would unmount the seed under each other.
+    static READER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _only_reader = READER.lock().await;
     let systemd = Systemd::default();
     systemd.start(MOUNT_UNIT).await?;
     let seed = tokio::task::spawn_blocking(|| NoCloudSeed {
@@ -81,6 +84,14 @@ fn read_untrusted_file(path: &Path) -> anyhow::Result<Secret> {
     super::decode(bytes).context("the NoCloud seed file is neither UTF-8 nor UTF-16 text")
 }
 
+/// Whether `user-data` is an enrolment bundle instead of a config. A bundle starts with a PEM block,
+/// and a config never does.
+pub fn is_enrolment_bundle(user_data: &Secret) -> bool {
+    let mut lines = user_data.expose().lines().map(str::trim);
+    let first = lines.find(|line| !line.is_empty() && !line.starts_with('#'));
+    first.is_some_and(|line| line.starts_with("-----BEGIN "))
+}
+
 fn is_cloud_init(text: &str) -> bool {
     let first = text.lines().next().unwrap_or_default();
     // Users often start user-data with `#cloud-config` out of habit, and YAML treats that line as a
@@ -96,6 +107,18 @@ mod seed_forms;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn user_data_is_a_bundle_only_if_it_starts_with_a_pem_block() {
+        let is_bundle = |text: &str| is_enrolment_bundle(&Secret::new(text.to_owned()));
+        assert!(is_bundle(
+            "#cloud-config\r\n\r\n-----BEGIN CERTIFICATE-----\r\n"
+        ));
+        assert!(!is_bundle(
+            "kind: ClusterSecrets\nca: |\n  -----BEGIN CERTIFICATE-----\n"
+        ));
+        assert!(!is_bundle(""));
+    }
 
     #[test]
     fn seed_reader_accepts_and_rejects_the_same_forms_as_validate() {
