@@ -11,6 +11,7 @@
 
 mod bundle;
 pub mod checks;
+pub mod cluster_file;
 mod consistency;
 #[warn(missing_docs)]
 mod document;

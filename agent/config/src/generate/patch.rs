@@ -156,28 +156,39 @@ fn parse_machine_document(name: &str, text: &str) -> Result<YamlNode, GenerateEr
 
 fn parse_single_mapping(name: &str, text: &str) -> Result<YamlNode, GenerateError> {
     let mut roots = parse_documents(name, text)?;
-    match (roots.pop(), roots.is_empty()) {
-        (Some(root), true) if matches!(root.body, YamlValue::Map(_)) => match find_directive(&root)
-        {
-            Some(place) => {
-                let error = ValueError::new("this Kubernetes and Talos patch directive is not supported")
-                    .with_hint("in a config patch, use null to remove a field; any value other than a mapping replaces the existing value");
-                Err(patch_error_at(name, place, PATCH_DIRECTIVE, error))
-            }
-            None => Ok(root),
-        },
-        (Some(root), true)
-            if root
-                .list_entries()
-                .iter()
-                .any(|entry| entry.get("op").is_some()) =>
-        {
-            let error = ValueError::new("the file is a JSON patch (RFC 6902), which is not supported")
-                .with_hint("write the patch as the part of the config that changes, such as cluster: {name: test}; null removes a field");
-            Err(patch_error_at(name, root.place, "", error))
+    let (Some(root), true) = (roots.pop(), roots.is_empty()) else {
+        return Err(not_a_mapping_error(name));
+    };
+    let is_mapping = matches!(root.body, YamlValue::Map(_));
+    match check_patch_syntax(&root) {
+        Ok(()) if is_mapping => Ok(root),
+        Ok(()) => Err(not_a_mapping_error(name)),
+        Err((place, error)) => {
+            let path = if is_mapping { PATCH_DIRECTIVE } else { "" };
+            Err(patch_error_at(name, place, path, error))
         }
-        _ => Err(not_a_mapping_error(name)),
     }
+}
+
+/// Refuses the patch formats of other tools: strategic merge directives and JSON patches.
+pub(crate) fn check_patch_syntax(root: &YamlNode) -> Result<(), (SourcePosition, ValueError)> {
+    if matches!(root.body, YamlValue::Map(_))
+        && let Some(place) = find_directive(root)
+    {
+        let error = ValueError::new("this Kubernetes and Talos patch directive is not supported")
+            .with_hint("in a config patch, use null to remove a field; any value other than a mapping replaces the existing value");
+        return Err((place, error));
+    }
+    if root
+        .list_entries()
+        .iter()
+        .any(|entry| entry.get("op").is_some())
+    {
+        let error = ValueError::new("the file is a JSON patch (RFC 6902), which is not supported")
+            .with_hint("write the patch as the part of the config that changes, such as cluster: {name: test}; null removes a field");
+        return Err((root.place, error));
+    }
+    Ok(())
 }
 
 /// The key of a strategic merge patch directive, which is not supported.

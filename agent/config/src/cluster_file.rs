@@ -1,0 +1,144 @@
+//! Reads `cluster.yaml`, which describes a whole cluster as machines, groups and config patches,
+//! and merges the patches into one config per machine.
+//!
+//! [`ClusterDefinition::parse`] is the entry point. The caller supplies the included files, so this
+//! module does no I/O.
+
+mod changes;
+mod extract;
+mod fields;
+mod includes;
+mod parse;
+mod render;
+mod schema;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+pub use changes::{FieldChange, field_changes, stored_kubernetes_version};
+pub use extract::{ClusterOutline, OutlineMachine};
+pub use includes::{IncludeReader, IncludedFile, split_field_path};
+pub use render::RenderedConfig;
+pub use schema::cluster_file_json_schema;
+pub use sources::{ClusterFileProblem, HiddenValues, SourceLocation};
+
+use crate::types::Role;
+use crate::yaml::YamlNode;
+
+/// The `kind` of a cluster file.
+pub const CLUSTER_KIND: &str = "Cluster";
+
+/// A parsed cluster file, with all the files that it includes.
+pub struct ClusterDefinition {
+    pub name: String,
+    /// The path of the secrets file, if the cluster file names one.
+    pub secrets: Option<PathBuf>,
+    pub release: Option<ReleaseReference>,
+    pub rollout: Vec<RolloutOption>,
+    /// The machines, in the file's order.
+    pub machines: Vec<MachineEntry>,
+    patches: Vec<Patch>,
+    sources: sources::Sources,
+}
+
+/// The OS release that all machines should run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReleaseReference {
+    pub version: String,
+    /// The release file's path or URL.
+    pub file: PathBuf,
+    /// The expected SHA-256 of the release file.
+    pub digest: Option<String>,
+    pub location: SourceLocation,
+}
+
+/// One value of the `rollout` section. The caller validates it as a command-line option.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RolloutOption {
+    /// The field's name in the cluster file.
+    pub field: &'static str,
+    /// The corresponding flag of `machinectl rollout start`.
+    pub flag: &'static str,
+    pub value: String,
+    pub location: SourceLocation,
+}
+
+/// One machine of a cluster file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MachineEntry {
+    /// The machine's hostname.
+    pub name: String,
+    pub role: Role,
+    /// The address of the machine API, as `HOST[:PORT]`. Only a machine that is gone may have none.
+    pub address: Option<String>,
+    /// The address that the rest of the cluster uses, if it differs from `address`.
+    pub node_ip: Option<IpAddr>,
+    pub state: MachineState,
+    pub location: SourceLocation,
+    /// The indexes of the patches for this machine, in the order in which they are merged.
+    patches: Vec<usize>,
+}
+
+/// Whether a machine should be part of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MachineState {
+    Present,
+    /// The machine is to be drained and reset.
+    Removed,
+    /// The machine no longer exists, so only its etcd member and its Node are deleted.
+    Gone,
+}
+
+impl MachineState {
+    /// Returns the state as it is written in a cluster file.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Present => "present",
+            Self::Removed => "removed",
+            Self::Gone => "gone",
+        }
+    }
+}
+
+impl MachineEntry {
+    /// Returns the IP at which other machines reach this one, if the file determines it. An address
+    /// with a port or on loopback is forwarded, and is not the machine's own.
+    #[must_use]
+    pub fn cluster_ip(&self) -> Option<IpAddr> {
+        let dialled = self.address.as_deref().and_then(|text| text.parse().ok());
+        self.node_ip
+            .or(dialled.filter(|ip: &IpAddr| !ip.is_loopback()))
+    }
+}
+
+/// A partial `MachineConfig`.
+struct Patch {
+    root: YamlNode,
+    /// Whether the values come from an encrypted file, and must not be shown.
+    encrypted: bool,
+}
+
+/// Whether the input has a document with the `kind` of a cluster file. The input may be invalid.
+#[must_use]
+pub fn is_cluster_file(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let has_kind_line = text.lines().any(|line| {
+        let value = line.strip_prefix("kind:").unwrap_or_default();
+        let value = value.split('#').next().unwrap_or_default();
+        value.trim().trim_matches(['"', '\'']) == CLUSTER_KIND
+    });
+    let is_own = text.contains(crate::document::API_VERSION);
+    let has_kind =
+        |root: &YamlNode| root.get("kind").and_then(YamlNode::text) == Some(CLUSTER_KIND);
+    // A file in flow style, such as JSON, has no such line.
+    is_own
+        && (has_kind_line
+            || (text.contains("machines")
+                && crate::yaml::parse_expanding_aliases(&text, &mut Vec::new())
+                    .iter()
+                    .any(has_kind)))
+}
