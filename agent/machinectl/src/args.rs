@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
 use crate::time::{parse_certificate_lifetime, parse_duration, parse_timeout};
 
 mod apply;
+mod cluster_file;
 mod context;
 mod etcd;
 pub mod examples;
@@ -26,6 +27,10 @@ mod token;
 mod upgrade;
 
 pub use apply::{ApplyArgs, ApplyModeArg};
+pub use cluster_file::{
+    ApplyClusterArgs, ClusterFileArgs, ClusterPlanArgs, DiffClusterArgs, GenClusterArgs,
+    GenSeedArgs,
+};
 pub use context::{AddContextArgs, ClientRole, ContextCommand};
 pub use etcd::{
     AlarmsAction, AlarmsArgs, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
@@ -52,7 +57,7 @@ pub use upgrade::{RollbackArgs, UpgradeArgs};
 /// Manage Kubernetes nodes that run machined.
 ///
 /// Exit codes: 0 success, 1 failure, 2 invalid usage, 3 invalid config or request, 4 machine unreachable or timed out, 5 permission denied
-/// or certificate not trusted.
+/// or certificate not trusted, 6 differences found by diff --exit-code.
 #[derive(Debug, Parser)]
 #[command(
     name = "machinectl",
@@ -129,7 +134,7 @@ pub struct WaitArgs {
 /// The config files that a command reads.
 #[derive(Debug, Args)]
 pub struct ConfigFileArgs {
-    /// Machine config files. Use `-` for stdin.
+    /// Machine config files, or a cluster file. Use `-` for stdin.
     #[arg(required_unless_present = "named", value_name = "FILE", value_hint = ValueHint::FilePath)]
     files: Vec<PathBuf>,
     /// Machine config files, as an alternative to the positional arguments.
@@ -150,6 +155,12 @@ impl ConfigFileArgs {
 /// The subcommands of `machinectl`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Show how a cluster differs from its cluster file, and the steps that apply would take.
+    Diff(DiffClusterArgs),
+    /// Make a cluster match its cluster file: enrol machines, update configs, upgrade, and remove machines.
+    ///
+    /// The command shows its plan and asks once. It stops at the first failure, and you can interrupt it and run it again at any point.
+    Apply(ApplyClusterArgs),
     /// Generate secrets, machine configs and enrolment bundles.
     #[command(subcommand)]
     Gen(GenerateCommand),

@@ -3,6 +3,7 @@
 
 mod apply;
 mod bootstrap;
+mod cluster_file;
 mod completions;
 mod config;
 mod context;
@@ -48,6 +49,8 @@ use crate::failure::Failure;
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let common = &cli.common;
     match cli.command {
+        Command::Diff(args) => Box::pin(cluster_file::diff(common, args)).await,
+        Command::Apply(args) => Box::pin(cluster_file::apply(common, args)).await,
         Command::Gen(command) => generate::run(common, command),
         Command::Import(command) => import::run(command),
         Command::Images { documents, output } => {

@@ -8,9 +8,10 @@ use machine_config::{
 };
 use machine_pki::Secret;
 
+use crate::cluster_file::{self, ClusterFile};
 use crate::failure::Failure;
 use crate::files::{self, problems_to_failure};
-use crate::secrets_file::{DecryptedFile, SecretsFile, SecretsKeyArgs};
+use crate::secrets_file::{self, DecryptedFile, SecretsFile, SecretsKeyArgs};
 
 /// A validated machine config file: the YAML to send to the machine, and its parsed form.
 #[derive(Debug)]
@@ -45,6 +46,8 @@ pub enum ParsedFile {
     Secrets(PathBuf),
     /// The `network-config` of a NoCloud seed.
     SeedNetwork(PathBuf),
+    /// A cluster file.
+    Cluster(Box<ClusterFile>),
 }
 
 /// An input file that is unreadable or invalid, with its problems.
@@ -67,10 +70,32 @@ pub fn read_configs(
     paths: &[PathBuf],
     secrets: Option<&Path>,
 ) -> Result<Vec<ConfigDocument>, Failure> {
+    read_configs_or_clusters(paths, secrets, |cluster| {
+        let path = cluster.path.display();
+        Err(
+            Failure::refused(format!("{path} is a cluster file, not a machine config"))
+                .with_next_step(crate::command!("machinectl apply -f {}", path)),
+        )
+    })
+}
+
+/// Like [`read_configs`], but a cluster file that `check` accepts stands for the configs of all its
+/// machines.
+pub fn read_configs_or_clusters(
+    paths: &[PathBuf],
+    secrets: Option<&Path>,
+    check: impl Fn(&ClusterFile) -> Result<(), Failure>,
+) -> Result<Vec<ConfigDocument>, Failure> {
     let (mut documents, mut secrets_files, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     for found in parse_files(paths, secrets)? {
         match found {
             Ok(ParsedFile::Machine(document)) => documents.push(*document),
+            Ok(ParsedFile::Cluster(cluster)) => {
+                check(&cluster)?;
+                for (_, config) in cluster.present_configs() {
+                    documents.push(cluster.document(config)?);
+                }
+            }
             Ok(ParsedFile::Secrets(path)) => secrets_files.push(path),
             Ok(ParsedFile::SeedNetwork(path)) => {
                 let message = format!(
@@ -108,12 +133,17 @@ pub fn read_configs(
     Ok(documents)
 }
 
-/// Replaces each directory in `paths` with the YAML files that it contains.
+/// Replaces each directory in `paths` with its cluster file, or else with the YAML files that it
+/// contains.
 pub fn expand_dirs_to_yaml_files(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
     let mut all = Vec::new();
     for path in paths {
         if !path.is_dir() {
             all.push(path);
+            continue;
+        }
+        if let Some(file) = cluster_file::find_in_dir(&path) {
+            all.push(file);
             continue;
         }
         let read_failure = |error: std::io::Error| {
@@ -186,6 +216,14 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
     };
     let own =
         files::read_up_to_config_limit(path).map_err(|failure| refusal(failure, Vec::new()))?;
+    if machine_config::cluster_file::is_cluster_file(&own) {
+        let secrets = secrets.map(|(path, bytes)| secrets_file::parse_secrets(path, bytes));
+        let secrets = secrets
+            .transpose()
+            .map_err(|failure| refusal(failure, Vec::new()))?;
+        let cluster = ClusterFile::from_bytes(path, &own, secrets, &SecretsKeyArgs::default())?;
+        return Ok(ParsedFile::Cluster(Box::new(cluster)));
+    }
     let locate = |problems: ConfigValidationErrors| locate_problems(&[(path, 0)], &problems);
     if machine_config::is_cloud_init_network_config(&own) {
         return match machine_config::parse_cloud_init_network_config(&own).map_err(locate) {

@@ -18,6 +18,8 @@ pub enum FailureKind {
     Unreachable = 4,
     /// The machine denied the request, or one side could not authenticate the other.
     NotPermitted = 5,
+    /// `diff --exit-code` found a difference.
+    Differs = 6,
 }
 
 /// A command's error, with a suggested next step if one is known.

@@ -12,7 +12,7 @@ const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with ma
 
 #[rustfmt::skip]
 const COMMAND_HINTS: &[(&[&str], &str)] = &[
-    (&["apply", "create"], "machinectl apply-config -n NODE -f FILE"),
+    (&["create"], "machinectl apply -f cluster.yaml, or machinectl apply-config -n NODE -f FILE"),
     (&["cat", "containers", "copy", "cp", "exec", "inspect", "list", "ls", "memory", "mounts", "netstat", "pcap", "processes", "ps", "read", "shell", "ssh", "stats", "usage"], NO_SHELL_HINT),
     (&["certs", "renew"], "certificates are renewed automatically; use machinectl rotate to replace keys"),
     (&["convert", "migrate"], "machinectl import"),

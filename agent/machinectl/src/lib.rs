@@ -10,6 +10,7 @@
 pub mod args;
 pub mod client;
 pub mod cluster;
+pub mod cluster_file;
 mod commands;
 pub mod context;
 mod dashboard;

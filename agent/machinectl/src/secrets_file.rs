@@ -166,7 +166,8 @@ impl SecretsFile {
     }
 }
 
-fn parse_secrets(path: &Path, bytes: &[u8]) -> Result<ClusterSecrets, Failure> {
+/// Validates the decrypted content of the secrets file at `path`.
+pub(crate) fn parse_secrets(path: &Path, bytes: &[u8]) -> Result<ClusterSecrets, Failure> {
     machine_config::parse_secrets_file(bytes).map_err(|problems| {
         match machine_config::parse_and_validate(bytes) {
             // A machine config holds at most the secrets that this one machine needs.

@@ -12,7 +12,7 @@ use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
-pub use progress::ProgressPrinter;
+pub use progress::{ProgressPrinter, hide_in_progress_lines};
 
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
@@ -185,6 +185,11 @@ fn ensure_not_reverted(
 /// The conditions that mean that part of a config could not be applied.
 const NOT_APPLIED_CONDITIONS: [&str; 3] = ["kernel-refused", "settings-refused", "volume-missing"];
 
+/// Whether a condition means that part of the active config could not be applied.
+pub fn is_not_applied(condition: &Condition) -> bool {
+    NOT_APPLIED_CONDITIONS.contains(&condition.name.as_str())
+}
+
 /// Fails if a component rejected part of the awaited config. This is checked only after the machine
 /// has settled, when every component has tried the config.
 fn ensure_fully_applied(
@@ -196,9 +201,7 @@ fn ensure_fully_applied(
         return Ok(());
     };
     let all_tried = status.settled || needs_bootstrap(status);
-    let is_rejection = |rejected: &&Condition| {
-        all_tried && NOT_APPLIED_CONDITIONS.contains(&rejected.name.as_str())
-    };
+    let is_rejection = |rejected: &&Condition| all_tried && is_not_applied(rejected);
     let rejected: Vec<_> = status.conditions.iter().filter(is_rejection).collect();
     let (false, Some(first)) = (status.generation < generation, rejected.first()) else {
         return Ok(());

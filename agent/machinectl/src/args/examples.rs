@@ -12,6 +12,12 @@ type CommandExamples = (&'static str, &'static [&'static str]);
 #[rustfmt::skip]
 const EXAMPLES: &[CommandExamples] = &[
     ("", &["machinectl cluster create --image machined-image.tar.gz", "machinectl status", "machinectl health"]),
+    ("diff", &["machinectl diff", "machinectl diff -f home/cluster.yaml -o json --exit-code"]),
+    ("apply", &["machinectl apply --bootstrap", "machinectl apply --yes", "machinectl apply --replace cp3"]),
+    ("gen cluster", &[
+        "machinectl gen cluster --name home --virtual-ip 192.0.2.10 --control-planes cp1=192.0.2.11",
+        "machinectl gen cluster --from demo",
+    ]),
     ("gen", &["machinectl gen config --name demo --endpoint 192.0.2.10 --control-planes cp1=192.0.2.10"]),
     ("gen secrets", &["machinectl gen secrets -o secrets.yaml"]),
     ("gen config", &[
@@ -20,6 +26,7 @@ const EXAMPLES: &[CommandExamples] = &[
         "machinectl gen config --name demo --workers w2=192.0.2.22",
     ]),
     ("gen enrolment", &["machinectl gen enrolment cp1 --secrets demo/secrets.yaml"]),
+    ("gen seed", &["machinectl gen seed cp1", "machinectl gen seed w1 -f home/cluster.yaml -o w1.iso"]),
     ("gen schema", &["machinectl gen schema -o machined.schema.json"]),
     ("gen prometheus", &["machinectl gen prometheus --secrets demo/secrets.yaml -o monitoring"]),
     ("import", &["machinectl import kubeadm kubeadm.yaml", "machinectl import talos controlplane.yaml"]),

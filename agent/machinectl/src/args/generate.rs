@@ -12,6 +12,8 @@ use crate::time::parse_certificate_lifetime;
 /// Subcommands of `machinectl gen`.
 #[derive(Debug, Subcommand)]
 pub enum GenerateCommand {
+    /// Write a cluster file for diff and apply, for a new cluster or from existing machine configs.
+    Cluster(Box<super::GenClusterArgs>),
     /// Generate the CAs, keys and tokens for a new cluster. Store the file securely.
     Secrets(GenSecretsArgs),
     /// Generate a cluster's machine configs, its secrets and an admin context.
@@ -20,6 +22,10 @@ pub enum GenerateCommand {
     ///
     /// Pass the bundle to the machine at boot, as the systemd credential machined.enrolment.
     Enrolment(GenEnrolmentArgs),
+    /// Write a NoCloud seed ISO with a machine's enrolment bundle and network settings.
+    ///
+    /// Attach the ISO to a new virtual machine as a CD. machinectl apply then enrols the machine without its console code.
+    Seed(super::GenSeedArgs),
     /// Print the JSON Schema of machine configs, for editors.
     Schema(GenSchemaArgs),
     /// Generate a Prometheus config, alert rules, and a client certificate with the reader role.
@@ -63,6 +69,9 @@ pub struct GenSecretsArgs {
 /// Arguments of `machinectl gen schema`.
 #[derive(Debug, Args)]
 pub struct GenSchemaArgs {
+    /// Print the schema of cluster files instead.
+    #[arg(long)]
+    pub cluster: bool,
     /// Output file. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", default_value = "-", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
@@ -77,6 +86,9 @@ pub struct GenEnrolmentArgs {
     /// Cluster secrets file.
     #[arg(long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
     pub secrets: PathBuf,
+    /// Use the secrets of this cluster file, which must name the machine.
+    #[arg(short, long, value_name = "FILE", conflicts_with = "secrets", value_hint = ValueHint::FilePath)]
+    pub file: Option<PathBuf>,
     /// IP address at which you will reach the machine. May be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub ip: Vec<IpAddr>,

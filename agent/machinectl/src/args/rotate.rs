@@ -182,9 +182,15 @@ pub struct RecoveryKeyArgs {
 /// Arguments of `machinectl rotate encryption-key`.
 #[derive(Debug, Args)]
 pub struct RotateEncryptionKeyArgs {
-    /// Directory with the cluster's secrets.yaml and machine configs.
+    /// Directory with the cluster's cluster.yaml, or with its secrets.yaml and machine configs.
     #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
+    /// Cluster secrets file, instead of the directory's. With `-`, the secrets are read from stdin and the new secrets written to stdout.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub secrets: Option<PathBuf>,
+    /// The keys for an encrypted secrets file.
+    #[command(flatten)]
+    pub keys: crate::secrets_file::SecretsKeyArgs,
     /// Confirm that all Secrets have been rewritten, so that the last step may remove the old key.
     #[arg(long)]
     pub rewritten: bool,

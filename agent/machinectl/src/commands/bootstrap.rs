@@ -97,7 +97,7 @@ pub(crate) async fn is_bootstrap_done_or_requested(connection: &ApiConnection) -
 }
 
 /// Returns the machine's role, and whether the machine has etcd state or a bootstrap request.
-async fn query_bootstrap_state(connection: &ApiConnection) -> Option<(String, bool)> {
+pub(super) async fn query_bootstrap_state(connection: &ApiConnection) -> Option<(String, bool)> {
     let mut machine = connection.machine_client();
     let version = machine.version(VersionRequest {}).await.ok()?.into_inner();
     let what = Intermediate::Observed.into();

@@ -7,6 +7,7 @@ use machine_pki::{CertificateFacts, Secret};
 use serde_json::{Value, json};
 
 use crate::args::{AddContextArgs, ContextCommand, GlobalArgs};
+use crate::cluster_file::ClusterFile;
 use crate::command;
 use crate::context::{Context, Contexts};
 use crate::documents;
@@ -91,8 +92,18 @@ fn build_context(
     args: &AddContextArgs,
     contexts: &mut Contexts,
 ) -> Result<Context, Failure> {
-    let nodes = parse_nodes(&common.node)?;
-    if let Some(path) = &args.secrets {
+    let mut nodes = parse_nodes(&common.node)?;
+    let secrets = match (&args.file, args.secrets.as_deref()) {
+        (Some(path), secrets) => {
+            let cluster = ClusterFile::read(path, secrets, &Default::default())?;
+            if nodes.is_empty() {
+                nodes = cluster.context_nodes();
+            }
+            Some(cluster.secrets)
+        }
+        (None, secrets) => secrets.map(documents::read_secrets).transpose()?,
+    };
+    if let Some(secrets) = &secrets {
         let client = ClientCertSpec {
             user: match args.user.as_str() {
                 "" => ClientCertSpec::admin().user,
@@ -101,9 +112,8 @@ fn build_context(
             role: args.role,
             lifetime: args.lifetime,
         };
-        let secrets = documents::read_secrets(path)?;
-        contexts.replace_retired_ca(&args.name, &secrets);
-        return identity::new_context_with_client_cert(&args.name, nodes, &secrets, &client);
+        contexts.replace_retired_ca(&args.name, secrets);
+        return identity::new_context_with_client_cert(&args.name, nodes, secrets, &client);
     }
     let (Some(ca), Some(certificate), Some(key)) = (&args.ca, &args.certificate, &args.key) else {
         return Err(Failure::usage(

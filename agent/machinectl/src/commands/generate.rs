@@ -2,10 +2,12 @@
 //! config schema and Prometheus files.
 
 pub(super) mod checks;
+mod cluster;
 mod config;
 mod context;
 mod patches;
 mod prometheus;
+mod seed;
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -15,6 +17,7 @@ use machine_config::{ClusterSecrets, ExternalEtcdCredentials, Hostname};
 use machine_pki::{CaKind, Secret};
 
 use crate::args::{GenEnrolmentArgs, GenSchemaArgs, GenSecretsArgs, GenerateCommand, GlobalArgs};
+use crate::cluster_file::ClusterFile;
 use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
@@ -23,9 +26,11 @@ use crate::identity;
 /// Runs a `gen` subcommand.
 pub(super) fn run(common: &GlobalArgs, command: GenerateCommand) -> Result<(), Failure> {
     match command {
+        GenerateCommand::Cluster(args) => cluster::run(common, &args),
         GenerateCommand::Secrets(args) => secrets(&args),
         GenerateCommand::Config(args) => config::run(&args),
         GenerateCommand::Enrolment(args) => enrolment(&args),
+        GenerateCommand::Seed(args) => seed::run(&args),
         GenerateCommand::Schema(args) => schema(&args),
         GenerateCommand::Prometheus(args) => prometheus::run(common, &args),
     }
@@ -126,12 +131,16 @@ fn write_secret(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> 
 }
 
 fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
-    let mut text =
-        serde_json::to_string_pretty(&machine_config::json_schema()).map_err(|error| {
-            Failure::failed(format!(
-                "cannot serialize the JSON Schema of the machine config: {error}"
-            ))
-        })?;
+    let schema = if args.cluster {
+        machine_config::cluster_file::cluster_file_json_schema()
+    } else {
+        machine_config::json_schema()
+    };
+    let mut text = serde_json::to_string_pretty(&schema).map_err(|error| {
+        Failure::failed(format!(
+            "cannot serialize the JSON Schema of the machine config: {error}"
+        ))
+    })?;
     text.push('\n');
     if args.output == Path::new("-") {
         return files::print_to_stdout(&text);
@@ -149,7 +158,14 @@ fn enrolment(args: &GenEnrolmentArgs) -> Result<(), Failure> {
                 .with_next_step(hint),
         );
     }
-    let secrets = documents::read_secrets(&args.secrets)?;
+    let secrets = match &args.file {
+        Some(path) => {
+            let cluster = ClusterFile::read(path, None, &Default::default())?;
+            cluster.present_machine(&args.name)?;
+            cluster.secrets
+        }
+        None => documents::read_secrets(&args.secrets)?,
+    };
     let bundle = identity::issue_enrolment_bundle(&secrets, &args.name, &args.ip, args.ttl)?;
     let default = PathBuf::from(format!("{}.enrolment", args.name));
     write_secret(

@@ -21,7 +21,8 @@ pub(super) fn print_required_container_images(
     output: OutputArgs,
 ) -> Result<(), Failure> {
     let mut images = BTreeSet::new();
-    for document in documents::read_configs(&args.all_files(), args.secrets.as_deref())? {
+    let (paths, secrets) = (args.all_files(), args.secrets.as_deref());
+    for document in documents::read_configs_or_clusters(&paths, secrets, |_| Ok(()))? {
         let config = &document.bundle.config;
         let secrets = match document.bundle.secrets {
             Some(secrets) => secrets,

@@ -1,7 +1,7 @@
 //! The `install` command, which installs the OS to the disks of machines booted from an installer
 //! image, or lists their disks.
 
-mod consoles;
+pub(super) mod consoles;
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::session::{self, Session};
 use crate::target::{self, Target};
 use crate::wait::{self, ProgressPrinter, WaitGoal, WaitOutcome};
 
-struct InstallOutcome {
+pub(super) struct InstallOutcome {
     plan: InstallPlan,
     result: &'static str,
 }
@@ -141,7 +141,24 @@ async fn install_with_code(
     Ok(MachineOutcome { target, result })
 }
 
-async fn install_machine(
+/// Whether a machine without a config runs from an installer image. Only such a machine lists its
+/// disks.
+pub(super) async fn runs_from_installer_image(link: &ApiConnection) -> Result<bool, Failure> {
+    let list_disks = async {
+        match link
+            .enrolment_client()
+            .install(InstallRequest::default())
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(false),
+            Err(status) => Err(link.grpc_status_to_failure("install", &status)),
+        }
+    };
+    link.with_call_timeout("install", list_disks).await
+}
+
+pub(super) async fn install_machine(
     session: Option<&Session>,
     link: &ApiConnection,
     document: Option<&ConfigDocument>,

@@ -54,6 +54,18 @@ pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), 
     report_rolling_reboot(session, args, done.await, went_down.get())
 }
 
+/// Drains and reboots one machine with the default timeouts, and waits until it is healthy again.
+pub(super) async fn reboot_and_wait(session: &Session, target: &Target) -> Result<(), Failure> {
+    let args = DrainAndForceArgs {
+        drain: crate::args::DrainArgs::default(),
+        force: false,
+    };
+    let timeout = args.drain.total_wait_timeout(None, REBOOT_TIMEOUT);
+    let before = request_reboot(session, target, args).await?;
+    let waited = wait_for_reboot(session, target, &before, &Cell::new(false), timeout).await;
+    waited.map(drop)
+}
+
 /// Requests a reboot and returns the ID of the machine's current boot.
 async fn request_reboot(
     session: &Session,

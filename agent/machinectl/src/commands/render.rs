@@ -33,9 +33,19 @@ const PLACEHOLDER_INTERFACE: &str = "eth0";
 
 /// Renders each given config to standard output or to a directory.
 pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
-    let documents = documents::read_configs(
+    let documents = documents::read_configs_or_clusters(
         &args.documents.all_files(),
         args.documents.secrets.as_deref(),
+        |cluster| {
+            if args.show_secrets || !cluster.definition.has_encrypted_includes() {
+                return Ok(());
+            }
+            let path = cluster.path.display();
+            Err(Failure::usage(format!(
+                "{path} includes encrypted files, whose values the rendered files would show"
+            ))
+            .with_next_step("to render the files in clear text, add --show-secrets"))
+        },
     )?;
     let mut names = BTreeSet::new();
     let duplicate = documents

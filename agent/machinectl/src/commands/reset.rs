@@ -8,7 +8,7 @@ use machined_proto::v1::{
 use serde_json::{Value, json};
 
 use super::drain;
-use crate::args::{GlobalArgs, ResetArgs, WipeTarget};
+use crate::args::{DrainArgs, GlobalArgs, ResetArgs, WipeTarget};
 use crate::failure::Failure;
 use crate::fleet::{self, MachineOutcome};
 use crate::session::Session;
@@ -67,19 +67,55 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
             confirmed: confirmed.get(target.label()).cloned().flatten(),
             ..request.clone()
         };
-        let response =
-            ensure_accepted(&target, send_reset(session, &target, request, false).await?)?;
-        let mut progress = ProgressPrinter::new(target.label());
-        progress.print_if_changed("operation", &response.order);
-        wait::until_down_for_reset(session, &target, &response.order, timeout, &mut progress)
-            .await?;
-        if !response.node.is_empty() {
-            progress.print_if_changed("node", &delete_node(session, all, &target, response).await);
-        }
-        progress.print_if_changed("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
-        Ok(())
+        reset_and_delete_node(session, all, &target, request, timeout).await
     });
     done.await.into_result(None)
+}
+
+/// Runs the preflight checks of a reset with the default scope, and returns the request to send.
+pub(super) async fn check_default_reset(
+    session: &Session,
+    target: &Target,
+) -> Result<ResetRequest, Failure> {
+    let drain = DrainArgs::default();
+    let mut request = ResetRequest {
+        drain_seconds: drain.drain_timeout_seconds(),
+        budget_seconds: drain.disruption_budget_timeout_seconds(),
+        scope: ResetScope::Etcd.into(),
+        ..ResetRequest::default()
+    };
+    let preview = ensure_accepted(target, send_reset(session, target, &request, true).await?)?;
+    request.confirmed = preview.disks;
+    Ok(request)
+}
+
+/// Resets one machine with a request from [`check_default_reset`].
+pub(super) async fn reset_with_default_timeout(
+    session: &Session,
+    target: &Target,
+    request: &ResetRequest,
+) -> Result<(), Failure> {
+    let timeout = DrainArgs::default().total_wait_timeout(None, RESET_TIMEOUT);
+    reset_and_delete_node(session, &[], target, request, timeout).await
+}
+
+/// Resets one machine of `all`, waits until it has gone down, and deletes its Node.
+async fn reset_and_delete_node(
+    session: &Session,
+    all: &[Target],
+    target: &Target,
+    request: &ResetRequest,
+    timeout: std::time::Duration,
+) -> Result<(), Failure> {
+    let response = ensure_accepted(target, send_reset(session, target, request, false).await?)?;
+    let mut progress = ProgressPrinter::new(target.label());
+    progress.print_if_changed("operation", &response.order);
+    wait::until_down_for_reset(session, target, &response.order, timeout, &mut progress).await?;
+    if !response.node.is_empty() {
+        progress.print_if_changed("node", &delete_node(session, all, target, response).await);
+    }
+    progress.print_if_changed("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
+    Ok(())
 }
 
 fn build_request(args: &ResetArgs) -> Result<ResetRequest, Failure> {

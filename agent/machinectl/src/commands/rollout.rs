@@ -4,6 +4,7 @@
 pub(crate) mod display;
 
 use machine_plan::api_states::RolloutMachineState;
+use machine_plan::release::OsVersion;
 use machine_plan::rollout::RolloutPhase;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
     let mut cluster = ControlPlaneClient::new(common)?;
     let (rollout, follow, format) = match command {
         RolloutCommand::Start(args) => {
-            let (rollout, gates) = start(&mut cluster, &args).await?;
+            let (rollout, gates) = start(&mut cluster, &args, None).await?;
             if args.dry_run {
                 warn_about_pods(&cluster.session, &rollout).await;
                 return files::print_to_stdout(&display::format_dry_run(&rollout, &gates));
@@ -97,6 +98,26 @@ pub(super) fn require_done(rollout: &Rollout) -> Result<(), Failure> {
         rollout.state,
         rollout.message
     )))
+}
+
+/// Starts a rollout if `args` is set, and follows the cluster's rollout until it ends or needs manual
+/// action. The release file must contain `expected_version`.
+pub(super) async fn start_and_follow(
+    session: Session,
+    args: Option<&StartRolloutArgs>,
+    expected_version: Option<OsVersion>,
+    timeout: Duration,
+) -> Result<Rollout, Failure> {
+    let targets = session.all_targets();
+    let mut cluster = ControlPlaneClient { session, targets };
+    let rollout = match args {
+        Some(args) => start(&mut cluster, args, expected_version).await?.0,
+        None => Rollout::default(),
+    };
+    let wait = true;
+    cluster
+        .follow(rollout, RolloutWaitArgs { wait, timeout })
+        .await
 }
 
 /// Prints the drain warnings for those of the rollout's machines whose addresses are in the
@@ -311,6 +332,7 @@ fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> Roll
 async fn start(
     cluster: &mut ControlPlaneClient,
     args: &StartRolloutArgs,
+    expected_version: Option<OsVersion>,
 ) -> Result<(Rollout, Vec<String>), Failure> {
     for warning in args
         .hours
@@ -325,6 +347,17 @@ async fn start(
         .map(|file| ReleaseFile::open(file, args.digest.as_deref()))
         .transpose()?;
     let release = release.as_ref();
+    if let Some((release, expected)) = release.zip(expected_version)
+        && release.version != expected.to_string()
+    {
+        let message = format!(
+            "the release file contains version {}, not {expected}",
+            release.version
+        );
+        return Err(
+            Failure::refused(message).with_next_step("correct release.version or release.file")
+        );
+    }
     let last = cluster
         .call_any(async |link| {
             send_start_request(link, build_request(args, release), release).await

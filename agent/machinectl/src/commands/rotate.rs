@@ -1,6 +1,7 @@
 //! The `rotate encryption-key` command, which rotates the key that encrypts Kubernetes Secrets in
 //! etcd. Each run edits the local secrets and configs for one step.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use machine_config::generate::{
@@ -8,13 +9,15 @@ use machine_config::generate::{
 };
 use machine_config::{ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
+use zeroize::Zeroizing;
 
 use super::generate::checks;
 use crate::args::{GlobalArgs, RotateCommand, RotateEncryptionKeyArgs};
-use crate::command;
-use crate::documents::{self, differs_only_by_secrets_change};
+use crate::documents::differs_only_by_secrets_change;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
+use crate::{cluster_file, command};
 
 /// The command that rewrites every Secret unchanged, so that the API server re-encrypts it with the
 /// current key.
@@ -32,15 +35,35 @@ pub(super) async fn run(common: &GlobalArgs, command: &RotateCommand) -> Result<
 }
 
 fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> {
-    let secrets_path = args.folder.join("secrets.yaml");
-    let secrets = documents::read_secrets(&secrets_path)?;
-    let id = cluster_id_from_machine_ca(&secrets).unwrap_or_default();
+    let cluster_file = cluster_file::find_in_dir(&args.folder);
+    let secrets_path = match (&args.secrets, &cluster_file) {
+        (Some(path), _) => path.clone(),
+        (None, Some(file)) => cluster_file::find_secrets_path(file, &args.keys)?,
+        (None, None) => args.folder.join("secrets.yaml"),
+    };
+    let file = SecretsFile::read(&secrets_path, &args.keys)?;
+    let secrets = &file.secrets;
+    let id = cluster_id_from_machine_ca(secrets).unwrap_or_default();
     let control_planes: Vec<_> = checks::read_valid_configs_in_dir(&args.folder)
         .filter(|(_, bundle)| {
             bundle.config.cluster_id() == id && bundle.config.role().is_control_plane()
         })
         .collect();
-    let apply = apply_command(&control_planes, &secrets_path)?;
+    let mut secrets_flag = String::new();
+    if args.secrets.is_some() {
+        secrets_flag = command!(" --secrets {}", secrets_path.display());
+    }
+    let apply = match &cluster_file {
+        Some(path) => command!("machinectl apply -f {}", path.display()) + &secrets_flag,
+        None => apply_command(&control_planes, &secrets_path)?,
+    };
+    let write_all = |keys: &EncryptionKeys| {
+        write_keys(
+            Some((&file, &args.keys)),
+            configs_with_keys(&control_planes),
+            keys,
+        )
+    };
 
     // The secrets file is written first, so a config with different keys means that the previous
     // step was interrupted.
@@ -52,6 +75,7 @@ fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> 
     let outdated: Vec<_> = control_planes.iter().filter(is_outdated).collect();
     if !outdated.is_empty() {
         write_keys(
+            None,
             outdated.into_iter().map(|(path, _)| path.as_path()),
             current,
         )?;
@@ -63,10 +87,11 @@ fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> 
         return Ok(());
     }
 
-    let rotate_command = command!("machinectl rotate encryption-key {}", args.folder.display());
+    let rotate_command =
+        command!("machinectl rotate encryption-key {}", args.folder.display()) + &secrets_flag;
     if let Some(old) = &args.read_with {
-        let keys = with_decryption_key(current, old)?;
-        write_keys(files_with_keys(&secrets_path, &control_planes), &keys)?;
+        let keys = with_decryption_key(current, old, &args.keys)?;
+        write_all(&keys)?;
         // Drop `--wait`: a cluster that is about to be recovered will not settle.
         let apply = apply.replacen(" --wait", "", 1);
         crate::tell!(
@@ -103,9 +128,11 @@ fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> 
             )
             .with_next_step(format!("{REWRITE_SECRETS_COMMAND}\n  then: {rotate_command} --rewritten")));
         }
-        files::back_up_if_changed(&secrets_path, &[])?;
+        if !file.is_stdin() {
+            files::back_up_if_changed(&secrets_path, &[])?;
+        }
     }
-    write_keys(files_with_keys(&secrets_path, &control_planes), &keys)?;
+    write_all(&keys)?;
     let (done, then) = match step {
         None => (
             "reverted the previous step of the encryption key rotation",
@@ -133,22 +160,22 @@ fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Returns the files that contain the encryption keys: the secrets file, then each config with
-/// embedded secrets.
-fn files_with_keys<'a>(
-    secrets_path: &'a Path,
-    control_planes: &'a [(PathBuf, ConfigBundle)],
-) -> impl Iterator<Item = &'a Path> {
+/// Returns the configs that have embedded secrets.
+fn configs_with_keys(control_planes: &[(PathBuf, ConfigBundle)]) -> impl Iterator<Item = &Path> {
     let holders = control_planes
         .iter()
         .filter(|(_, bundle)| bundle.secrets.is_some());
-    std::iter::once(secrets_path).chain(holders.map(|(path, _)| path.as_path()))
+    holders.map(|(path, _)| path.as_path())
 }
 
 /// Returns the current keys plus the key from an older secrets file, which is added for decryption
 /// only.
-fn with_decryption_key(current: &EncryptionKeys, old: &Path) -> Result<EncryptionKeys, Failure> {
-    let stored = documents::read_secrets(old)?.encryption;
+fn with_decryption_key(
+    current: &EncryptionKeys,
+    old: &Path,
+    keys: &SecretsKeyArgs,
+) -> Result<EncryptionKeys, Failure> {
+    let stored = SecretsFile::read(old, keys)?.secrets.encryption;
     // A file saved before the final step of a rotation has both keys. The key that is needed is the
     // one that the step removed.
     let Some(key) = stored.previous.or(stored.key) else {
@@ -223,25 +250,49 @@ fn apply_command(
     Ok(command)
 }
 
-/// Replaces the encryption keys in the files and leaves the rest of their text unchanged. Writes
-/// nothing unless every file can be edited.
+/// Replaces the encryption keys in the secrets file and then in the configs, and leaves the rest of
+/// their text unchanged. Writes nothing unless every file can be edited. Secrets from standard
+/// input go to standard output.
 fn write_keys<'a>(
-    paths: impl Iterator<Item = &'a Path>,
+    secrets: Option<(&'a SecretsFile, &SecretsKeyArgs)>,
+    configs: impl Iterator<Item = &'a Path>,
     keys: &EncryptionKeys,
 ) -> Result<(), Failure> {
-    let new = paths.map(|path| Ok((path, text_with_keys(path, keys)?)));
-    for (path, text) in new.collect::<Result<Vec<_>, Failure>>()? {
-        files::write_atomically(path, text.expose().as_bytes(), FilePermissions::Owner)?;
-        crate::tell!("wrote {}", path.display());
+    let mut edits = Vec::new();
+    if let Some((file, key_args)) = secrets {
+        let text = text_with_keys(&file.path, &file.text, keys)?;
+        edits.push((
+            file.path.as_path(),
+            Zeroizing::new(file.encode_like(&text, key_args)?),
+        ));
+    }
+    for path in configs {
+        let text = text_with_keys(path, &Secret::new(files::read_text(path)?), keys)?;
+        edits.push((path, Zeroizing::new(text.expose().as_bytes().to_vec())));
+    }
+    for (path, bytes) in edits {
+        if path == Path::new("-") {
+            let mut out = std::io::stdout().lock();
+            out.write_all(&bytes)
+                .and_then(|()| out.flush())
+                .map_err(|error| {
+                    let why = files::describe_io_error(&error);
+                    Failure::failed(format!(
+                        "cannot write the new secrets to standard output: {why}"
+                    ))
+                })?;
+        } else {
+            files::write_atomically(path, &bytes, FilePermissions::Owner)?;
+            crate::tell!("wrote {}", path.display());
+        }
     }
     Ok(())
 }
 
 /// Returns the file's text with the keys replaced, after checking that nothing else changed.
-fn text_with_keys(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
-    let text = Secret::new(files::read_text(path)?);
-    let new = replace_encryption_keys_in_yaml(&text, keys);
-    if !differs_only_by_secrets_change(&text, &new, |secrets| secrets.encryption = keys.clone()) {
+fn text_with_keys(path: &Path, text: &Secret, keys: &EncryptionKeys) -> Result<Secret, Failure> {
+    let new = replace_encryption_keys_in_yaml(text, keys);
+    if !differs_only_by_secrets_change(text, &new, |secrets| secrets.encryption = keys.clone()) {
         return Err(Failure::refused(format!(
             "cannot edit {}: its encryption keys are not on separate lines",
             path.display()

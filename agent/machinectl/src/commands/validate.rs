@@ -6,6 +6,7 @@ use machine_config::{ConfigValidationError, generate};
 use serde_json::{Value, json};
 
 use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
+use crate::cluster_file::ClusterFile;
 use crate::documents::{self, ConfigDocument, InvalidFile, ParsedFile};
 use crate::failure::Failure;
 use crate::{files, output};
@@ -32,6 +33,7 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
                 earlier.push(*document);
                 result
             }
+            Ok(ParsedFile::Cluster(cluster)) => describe_cluster(&cluster, output),
             Ok(ParsedFile::Secrets(path)) => (
                 format!("{}: valid: cluster secrets\n", path.display()),
                 json!({ "file": path, "valid": true, "kind": "ClusterSecrets" }),
@@ -61,6 +63,31 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
     } else {
         Err(documents::combine_failures(refused))
     }
+}
+
+/// Prints a cluster file's warnings, and returns its summary line and its JSON.
+fn describe_cluster(cluster: &ClusterFile, output: OutputArgs) -> (String, Value) {
+    let (path, name, warnings) = (&cluster.path, &cluster.definition.name, cluster.warnings());
+    for warning in warnings
+        .iter()
+        .filter(|_| output.format == OutputFormat::Table)
+    {
+        crate::tell!("warning: {warning}");
+    }
+    let machines: Vec<_> = cluster
+        .present_configs()
+        .map(|(machine, _)| &machine.name)
+        .collect();
+    let line = format!(
+        "{}: valid: cluster {name} with {}, Kubernetes v1.{}\n",
+        path.display(),
+        output::pluralize(machines.len(), "machine"),
+        cluster.kubernetes_minor
+    );
+    let value = json!({
+        "file": path, "valid": true, "kind": "Cluster", "cluster": name, "machines": machines, "warnings": warnings,
+    });
+    (line, value)
 }
 
 fn summary_line(document: &ConfigDocument) -> String {

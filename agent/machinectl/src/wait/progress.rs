@@ -1,8 +1,10 @@
 //! Progress lines on standard error for commands that wait.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use machine_config::cluster_file::HiddenValues;
 use machined_proto::v1::StatusResponse;
 
 use super::is_kubernetes_node;
@@ -10,6 +12,13 @@ use crate::time;
 
 /// How long a wait may go without output before it prints what it is still waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+static HIDDEN_VALUES: OnceLock<HiddenValues> = OnceLock::new();
+
+/// Removes these values from all later progress lines, which quote the machines' messages.
+pub fn hide_in_progress_lines(values: &HiddenValues) {
+    HIDDEN_VALUES.get_or_init(|| values.clone());
+}
 
 /// Prints state changes, each with the time since the command started.
 #[derive(Debug)]
@@ -84,6 +93,9 @@ impl ProgressPrinter {
     fn print(&mut self, line: &str) {
         self.last_line = tokio::time::Instant::now();
         let elapsed = time::format_duration(self.started.elapsed());
+        let line = HIDDEN_VALUES
+            .get()
+            .map_or_else(|| line.to_owned(), |all| all.scrub(line.to_owned()));
         crate::tell!("[{elapsed:>6}] {}: {line}", self.name);
     }
 

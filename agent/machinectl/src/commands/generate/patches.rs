@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use machine_config::cluster_file::split_field_path;
 use machine_config::generate::{ConfigPatch, NodeHostnameAndRole};
 use machine_pki::Secret;
 
@@ -36,12 +37,7 @@ pub(super) fn read_patches(
             ));
         };
         let value = serde_json::Value::from(files::read_text(Path::new(path))?);
-        // A key below `files` is a file name and may contain dots, so it is not split.
-        let (field, name) = match field.split_once(".files.") {
-            Some((above, name)) => (format!("{above}.files"), Some(name)),
-            None => (field.to_owned(), None),
-        };
-        let keys = field.split('.').chain(name).rev();
+        let keys = split_field_path(field).into_iter().rev();
         let patch = keys.fold(value, |value, key| serde_json::json!({ key: value }));
         patches.push(ConfigPatch {
             name: "--set-file".to_owned(),

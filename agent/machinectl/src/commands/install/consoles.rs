@@ -22,7 +22,7 @@ const MAX_TAIL_BYTES: u64 = 4 << 20;
 
 /// Returns the address and enrolment code that the named machine last printed to its console log
 /// in `folder`.
-pub(super) fn read_address_and_enrolment_code(
+pub(in crate::commands) fn read_address_and_enrolment_code(
     folder: &Path,
     name: &str,
 ) -> Result<(Target, EnrolmentCode), Failure> {

@@ -1,0 +1,149 @@
+//! Command-line arguments of the commands that work with a cluster file.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueHint};
+
+use super::OutputArgs;
+use crate::secrets_file::SecretsKeyArgs;
+use crate::time::{parse_certificate_lifetime, parse_duration};
+
+/// The cluster file that a command reads, and the source of its secrets.
+#[derive(Debug, Args)]
+pub struct ClusterFileArgs {
+    /// Cluster file. Use `-` for stdin.
+    #[arg(short, long, value_name = "FILE", default_value = "cluster.yaml", value_hint = ValueHint::FilePath)]
+    pub file: PathBuf,
+    /// Cluster secrets file, instead of the one that the cluster file names. Use `-` for stdin.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub secrets: Option<PathBuf>,
+    /// File with the age private key that decrypts the secrets. Defaults to $MACHINECTL_IDENTITY, or else $SOPS_AGE_KEY_FILE.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub identity: Option<PathBuf>,
+}
+
+impl ClusterFileArgs {
+    /// Returns the keys that decrypt the secrets and the included files.
+    pub fn keys(&self) -> SecretsKeyArgs {
+        SecretsKeyArgs {
+            identity: self.identity.clone(),
+            recipients: Vec::new(),
+        }
+    }
+}
+
+/// The options that affect the plan, which `diff` and `apply` share.
+#[derive(Debug, Args)]
+pub struct ClusterPlanArgs {
+    /// The cluster file and its secrets.
+    #[command(flatten)]
+    pub source: ClusterFileArgs,
+    /// Bootstrap the cluster if it is new. Use this for the first run only, never in a recurring job.
+    #[arg(long)]
+    pub bootstrap: bool,
+    /// Enrol a new machine under the name of an existing node or etcd member. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub replace: Vec<String>,
+    /// Reboot the machines that have settings which need a reboot, one at a time.
+    #[arg(long)]
+    pub reboot: bool,
+    /// Output format.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// Arguments of `machinectl diff`.
+#[derive(Debug, Args)]
+pub struct DiffClusterArgs {
+    /// The options that affect the plan.
+    #[command(flatten)]
+    pub plan: ClusterPlanArgs,
+    /// Exit with code 6 if the cluster differs from the file.
+    #[arg(long)]
+    pub exit_code: bool,
+}
+
+/// Arguments of `machinectl apply`.
+#[derive(Debug, Args)]
+pub struct ApplyClusterArgs {
+    /// The options that affect the plan.
+    #[command(flatten)]
+    pub plan: ClusterPlanArgs,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Directory with a serial console log, NAME.log, for each machine that shows an enrolment code. Without it, you are prompted for the
+    /// codes.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub consoles: Option<PathBuf>,
+    /// How long to wait for unreachable machines, which may still be booting.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    pub wait_for_machines: Duration,
+    /// Maximum time to wait for one machine to install, apply its config or become Ready.
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
+    pub timeout: Duration,
+    /// Maximum time to follow a rollout. The rollout continues in the cluster afterwards.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    pub rollout_timeout: Duration,
+}
+
+/// Arguments of `machinectl gen cluster`.
+#[derive(Debug, Args)]
+pub struct GenClusterArgs {
+    /// Describe the existing cluster whose machine configs are in this directory. Addresses come from -n NAME=ADDRESS, the cluster's
+    /// context, or the configs' static addresses.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath,
+        conflicts_with_all = ["name", "endpoint", "virtual_ip", "control_planes", "etcd_nodes", "workers", "kubernetes_version"])]
+    pub from: Option<PathBuf>,
+    /// Cluster name.
+    #[arg(long, value_name = "NAME", required_unless_present = "from")]
+    pub name: Option<String>,
+    /// Kubernetes API endpoint, as HOST[:PORT]. Defaults to the virtual IP.
+    #[arg(long, value_name = "ENDPOINT", required_unless_present_any = ["from", "virtual_ip"])]
+    pub endpoint: Option<String>,
+    /// Virtual IP that the control planes share. Must be an unused address on their network.
+    #[arg(long, value_name = "ADDRESS")]
+    pub virtual_ip: Option<String>,
+    /// Control planes, as a comma-separated list of HOSTNAME=ADDRESS.
+    #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',', required_unless_present = "from")]
+    pub control_planes: Vec<String>,
+    /// Dedicated etcd machines, as a comma-separated list of HOSTNAME=ADDRESS.
+    #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',')]
+    pub etcd_nodes: Vec<String>,
+    /// Workers, as a comma-separated list of HOSTNAME=ADDRESS.
+    #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',')]
+    pub workers: Vec<String>,
+    /// Kubernetes version. Defaults to the newest minor version.
+    #[arg(long, value_name = "VERSION")]
+    pub kubernetes_version: Option<String>,
+    /// Path of the secrets file, relative to the cluster file. The command does not create the secrets.
+    #[arg(long, value_name = "FILE", default_value = "secrets.sops.yaml", value_hint = ValueHint::FilePath)]
+    pub secrets: String,
+    /// Output file. Use `-` for stdout.
+    #[arg(short, long, value_name = "FILE", default_value = "cluster.yaml", value_hint = ValueHint::FilePath)]
+    pub output: PathBuf,
+    /// Overwrite an existing file, and keep a backup of it.
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Arguments of `machinectl gen seed`.
+#[derive(Debug, Args)]
+pub struct GenSeedArgs {
+    /// The machine's name in the cluster file.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// The cluster file and its secrets.
+    #[command(flatten)]
+    pub source: ClusterFileArgs,
+    /// Validity of the enrolment bundle.
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_certificate_lifetime)]
+    pub ttl: Duration,
+    /// Output file. Defaults to NAME-seed.iso.
+    #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub output: Option<PathBuf>,
+    /// Overwrite an existing file.
+    #[arg(long)]
+    pub force: bool,
+}

@@ -1,0 +1,175 @@
+//! `machinectl diff` and `machinectl apply`, which make a cluster match its cluster file.
+//!
+//! `survey` observes the machines, `plan` turns the observation into steps without any I/O,
+//! `report` prints the plan, and `execute` carries out one phase of it. `apply` surveys again after
+//! every phase and stores nothing, so it can be interrupted and run again at any point.
+
+mod apply;
+mod compare;
+mod enrol;
+mod execute;
+mod observed;
+mod plan;
+mod report;
+mod survey;
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use machine_config::cluster_file::MachineEntry;
+use machine_plan::minor_versions::VersionedComponent;
+
+pub(super) use apply::apply;
+
+use crate::args::{ClusterPlanArgs, DiffClusterArgs, GlobalArgs};
+use crate::client::ApiConnection;
+use crate::cluster_file::{self, ClusterFile};
+use crate::failure::{Failure, FailureKind};
+use crate::identity::{self, ClientCertSpec};
+use crate::output;
+use crate::session::{self, Session};
+use crate::target::Target;
+use plan::Goal;
+
+/// The end of the user name in this command's client certificate. Machines record the name with
+/// each config generation, which is how a change by another command is recognized as drift.
+const USER_SUFFIX: &str = " via apply";
+
+/// The validity of the client certificate, which exists only in memory. It outlasts a rollout.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Prints the differences between the cluster and its file, and changes nothing.
+pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(), Failure> {
+    let cluster = ManagedCluster::open(common, &args.plan)?;
+    let survey = survey::survey(&cluster).await;
+    let plan = plan::plan(&cluster.goal(&args.plan, true), &survey);
+    let value = report::to_json(&cluster, &survey, &plan);
+    output::print_result(args.plan.output.format, &value, || {
+        report::to_text(&cluster, &survey, &plan)
+    })?;
+    report::fail_if_machines_were_skipped(&plan)?;
+    if args.exit_code && report::differs(&survey, &plan) {
+        let message = format!("the cluster differs from {}", cluster.file.path.display());
+        return Err(Failure::new(FailureKind::Differs, message));
+    }
+    Ok(())
+}
+
+/// A cluster file, with the credentials and addresses to reach its machines.
+struct ManagedCluster {
+    file: ClusterFile,
+    /// A session whose context lists the control planes.
+    session: Session,
+    /// The machines that `-n` selects. `None` selects all machines.
+    selected: Option<BTreeSet<String>>,
+    /// The addresses from `-n NAME=ADDRESS`, at which machines are until their config has changed.
+    old_addresses: HashMap<String, Target>,
+    warnings: Vec<String>,
+}
+
+impl ManagedCluster {
+    fn open(common: &GlobalArgs, args: &ClusterPlanArgs) -> Result<Self, Failure> {
+        let source = &args.source;
+        let file = ClusterFile::read(&source.file, source.secrets.as_deref(), &source.keys())?;
+        crate::wait::hide_in_progress_lines(file.definition.hidden_values());
+        let (mut selected, mut old_addresses) = (BTreeSet::new(), HashMap::new());
+        for text in &common.node {
+            let target = text.parse::<Target>();
+            let target = target.map_err(|error| Failure::usage(error.to_string()))?;
+            let name = target.label().to_owned();
+            if target.name.is_some() {
+                old_addresses.insert(name.clone(), target);
+            }
+            selected.insert(name);
+        }
+        let is_listed = |name: &&String| file.definition.machines.iter().any(|m| m.name == **name);
+        if let Some(name) = selected
+            .iter()
+            .chain(&args.replace)
+            .find(|name| !is_listed(name))
+        {
+            let message = format!("{} has no machine named {name}", file.path.display());
+            return Err(Failure::usage(message)
+                .with_next_step("give -n and --replace names from the file's machines"));
+        }
+        // Naming every machine, to give their current addresses, is not a selection.
+        let mut machines = file.definition.machines.iter();
+        if machines.all(|machine| selected.contains(&machine.name)) {
+            selected.clear();
+        }
+        let admin = ClientCertSpec::admin();
+        let client = ClientCertSpec {
+            user: admin.user.chars().take(48).collect::<String>() + USER_SUFFIX,
+            lifetime: CERTIFICATE_LIFETIME,
+            ..admin
+        };
+        let machines = file.definition.present_machines();
+        let control_planes = machines.filter(|machine| machine.role.is_control_plane());
+        let nodes = control_planes.filter_map(cluster_file::target_of);
+        let nodes = nodes.map(|target| target.to_context_node()).collect();
+        let name = &file.definition.name;
+        let context = identity::new_context_with_client_cert(name, nodes, &file.secrets, &client)?;
+        Ok(Self {
+            session: Session::from_context(context, session::timeouts_from_args(common)),
+            selected: (!selected.is_empty()).then_some(selected),
+            old_addresses,
+            warnings: file.warnings(),
+            file,
+        })
+    }
+
+    fn goal(&self, args: &ClusterPlanArgs, can_read_codes: bool) -> Goal {
+        let rollout_values = |field: &'static str| {
+            let options = self.file.definition.rollout.iter();
+            let options = options.filter(move |option| option.field == field);
+            options.map(|option| option.value.as_str())
+        };
+        let parse_etcd = |text| VersionedComponent::Etcd.parse_minor(text).ok();
+        Goal {
+            release: self.file.release_version,
+            kubernetes_minor: self.file.kubernetes_minor,
+            etcd_minor: rollout_values("etcd").find_map(parse_etcd),
+            except: rollout_values("except").map(str::to_owned).collect(),
+            selected: self.selected.clone(),
+            bootstrap: args.bootstrap,
+            replace: args.replace.iter().cloned().collect(),
+            reboot: args.reboot,
+            can_read_codes,
+        }
+    }
+
+    fn is_selected(&self, name: &str) -> bool {
+        self.selected
+            .as_ref()
+            .is_none_or(|names| names.contains(name))
+    }
+
+    /// Returns the address at which a machine is now.
+    fn target(&self, machine: &MachineEntry) -> Option<Target> {
+        let old = self.old_addresses.get(&machine.name).cloned();
+        old.or_else(|| cluster_file::target_of(machine))
+    }
+
+    /// Connects to a machine that has a config. An enrolment bundle has a certificate for the same
+    /// name, and whoever holds the bundle must not receive secrets or be trusted about the cluster.
+    async fn connect_configured(&self, target: &Target) -> Result<ApiConnection, Failure> {
+        let link = self.session.connect(target).await?;
+        if link.is_configured() {
+            return Ok(link);
+        }
+        Err(
+            Failure::failed(format!("{target}: the machine no longer has a config"))
+                .with_next_step("see the machine's new state with: machinectl diff"),
+        )
+    }
+
+    /// Removes the values of encrypted files from a failure, which may quote a machine's message.
+    fn scrub(&self, failure: Failure) -> Failure {
+        let definition = &self.file.definition;
+        Failure {
+            message: definition.scrub(failure.message),
+            next: failure.next.map(|next| definition.scrub(next)),
+            ..failure
+        }
+    }
+}

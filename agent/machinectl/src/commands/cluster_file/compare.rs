@@ -1,0 +1,168 @@
+//! Compares one machine's config with the cluster file, by a dry run on the machine.
+
+use jiff::Timestamp;
+use machine_config::cluster_file::{self, FieldChange, MachineEntry, RenderedConfig};
+use machine_pki::Secret;
+use machined_proto::v1::{
+    ApplyConfigRequest, ApplyMode, Generation, GetConfigRequest, ListGenerationsRequest,
+};
+
+use super::observed::{ConfigDifference, ConfigState};
+use super::{ManagedCluster, USER_SUFFIX};
+use crate::client::ApiConnection;
+use crate::failure::{Failure, FailureKind};
+use crate::files;
+
+impl ManagedCluster {
+    /// Returns a machine's config, with `held_version` instead of the file's Kubernetes version if
+    /// it is set. Only a rollout may change the minor version.
+    pub(super) fn config_for(
+        &self,
+        entry: &MachineEntry,
+        held_version: Option<&str>,
+    ) -> Result<RenderedConfig, Failure> {
+        let file = &self.file;
+        let Some(version) = held_version else {
+            let config = file.configs.get(&entry.name).cloned();
+            return config.ok_or_else(|| Failure::failed(format!("{} has no config", entry.name)));
+        };
+        let (definition, id) = (&file.definition, &file.default_cluster_id);
+        let rendered = definition.render_with_kubernetes_version(entry, id, version);
+        rendered.map_err(|problems| {
+            let problems: Vec<_> = problems.into_iter().map(|one| (one.file, one.error)).collect();
+            let problems = files::problems_to_failure(&file.path, &problems).message;
+            Failure::refused(format!(
+                "{}: the config is not valid for Kubernetes {version}, which is still in force: {problems}",
+                entry.name
+            ))
+        })
+    }
+}
+
+/// Builds the request that replaces the generation `expected_generation`, or a dry run for `None`.
+pub(super) fn apply_request(
+    stream: &Secret,
+    expected_generation: Option<u64>,
+) -> ApplyConfigRequest {
+    ApplyConfigRequest {
+        document: stream.expose().as_bytes().to_vec(),
+        mode: ApplyMode::Auto.into(),
+        dry_run: expected_generation.is_none(),
+        expected_generation: expected_generation.unwrap_or_default(),
+        sent_ms: Timestamp::now().as_millisecond(),
+        ..ApplyConfigRequest::default()
+    }
+}
+
+/// Returns `cluster.kubernetesVersion` as it is written in the machine's active config.
+pub(super) async fn stored_kubernetes_version(
+    link: &ApiConnection,
+) -> Result<Option<String>, Failure> {
+    let generations = list_generations(link).await?;
+    let stored = stored_config(link, &generations).await?;
+    Ok(cluster_file::stored_kubernetes_version(&stored))
+}
+
+pub(super) async fn compare_config(
+    cluster: &ManagedCluster,
+    entry: &MachineEntry,
+    link: &ApiConnection,
+    held_version: Option<&str>,
+) -> Result<ConfigState, Failure> {
+    // List the generations first, so that any later change makes the update fail.
+    let generations = list_generations(link).await?;
+    let dry_run = async {
+        let config = cluster.config_for(entry, held_version)?;
+        let request = apply_request(&cluster.file.with_secrets(&config)?, None);
+        let mut client = link.machine_client();
+        let response = link
+            .await_response("dry run", client.apply_config(request))
+            .await?;
+        Ok::<_, Failure>((config, response))
+    };
+    let (config, response) = match dry_run.await {
+        Ok(result) => result,
+        Err(failure) if failure.kind == FailureKind::Unreachable => return Err(failure),
+        Err(failure) => {
+            let reason = cluster.scrub(failure).to_string();
+            return Ok(ConfigState::Refused { reason });
+        }
+    };
+    let newest = generations
+        .iter()
+        .max_by_key(|generation| generation.number);
+    let unconfirmed = newest.filter(|newest| matches!(newest.state.as_str(), "staged" | "trying"));
+    let (config_differs, secrets_change) = match &response.comparison {
+        Some(comparison) => (comparison.config_differs, comparison.secrets_differ),
+        // An older agent compares only text, and a worker's new certificate always changes that.
+        None => (response.changed, false),
+    };
+    if !config_differs && !secrets_change && unconfirmed.is_none() {
+        return Ok(ConfigState::Current);
+    }
+    let changes = if config_differs {
+        changed_fields(&stored_config(link, &generations).await?, &config)?
+    } else {
+        Vec::new()
+    };
+    let is_old_worker = response.comparison.is_none() && !entry.role.holds_ca_keys();
+    if is_old_worker && changes.is_empty() && unconfirmed.is_none() {
+        return Ok(ConfigState::CurrentExceptUnknownSecrets);
+    }
+    let needs_reboot = response
+        .comparison
+        .into_iter()
+        .flat_map(|comparison| comparison.next_boot);
+    Ok(ConfigState::Differs(ConfigDifference {
+        newest_generation: newest.map_or(0, |newest| newest.number),
+        changes,
+        secrets_change,
+        needs_reboot: needs_reboot
+            .map(|text| cluster.file.definition.scrub(text))
+            .collect(),
+        drift: describe_drift(&generations, unconfirmed),
+    }))
+}
+
+fn changed_fields(stored: &str, config: &RenderedConfig) -> Result<Vec<FieldChange>, Failure> {
+    let bundle = machine_config::parse_and_validate(config.text.expose().as_bytes());
+    let bundle = bundle.map_err(|_| Failure::failed("cannot parse a rendered config again"))?;
+    Ok(cluster_file::field_changes(stored, &bundle.redacted_yaml()))
+}
+
+/// Describes the machine's config if a command other than `apply` stored it. The first generation
+/// does not count, because enrolment by code and unattended configs record no user.
+fn describe_drift(generations: &[Generation], unconfirmed: Option<&Generation>) -> Option<String> {
+    if let Some(Generation {
+        number, by, state, ..
+    }) = unconfirmed
+    {
+        return Some(format!(
+            "generation {number} by {by} is {state}, and apply cancels it"
+        ));
+    }
+    let Generation { number, by, .. } = generations.iter().find(|one| one.current)?;
+    (*number > 1 && !by.ends_with(USER_SUFFIX))
+        .then(|| format!("{by} applied generation {number} without the cluster file"))
+}
+
+async fn list_generations(link: &ApiConnection) -> Result<Vec<Generation>, Failure> {
+    let mut client = link.machine_client();
+    let call = client.list_generations(ListGenerationsRequest {});
+    Ok(link
+        .await_response("config history", call)
+        .await?
+        .generations)
+}
+
+/// Returns the active config, with secrets redacted.
+async fn stored_config(
+    link: &ApiConnection,
+    generations: &[Generation],
+) -> Result<String, Failure> {
+    let active = generations.iter().find(|generation| generation.current);
+    let generation = active.map_or(0, |generation| generation.number);
+    let mut client = link.machine_client();
+    let call = client.get_config(GetConfigRequest { generation });
+    Ok(link.await_response("config get", call).await?.document)
+}

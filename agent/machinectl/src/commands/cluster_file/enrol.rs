@@ -1,0 +1,134 @@
+//! Gives new machines their first config, and installs those that run from an installer image.
+
+use std::collections::BTreeMap;
+
+use machine_pki::code::EnrolmentCode;
+
+use super::execute::Executor;
+use super::observed::Found;
+use super::plan::{Phase, Step};
+use crate::args::{InstallArgs, OutputArgs};
+use crate::cluster_file::target_of;
+use crate::commands::apply::read_enrolment_code;
+use crate::commands::install;
+use crate::failure::{Failure, FailureKind};
+use crate::target::Target;
+use crate::wait::{self, WaitGoal};
+use crate::{enrol, fleet};
+
+impl Executor<'_> {
+    /// Enrols the machines of one phase. Control planes join a running cluster one at a time, and
+    /// all other machines are enrolled in parallel.
+    pub(super) async fn enrol_all(&mut self, steps: &[Step]) -> Result<(), Failure> {
+        let (mut targets, mut codes) = (Vec::new(), BTreeMap::new());
+        for name in steps.iter().filter_map(|step| step.machine.as_deref()) {
+            let (entry, machine) = self.find(name)?;
+            targets.push(self.target(entry)?);
+            if matches!(machine.found, Found::AwaitingWithCode) {
+                codes.insert(name, self.read_code(name)?);
+            }
+        }
+        let step_of = |name: &str| {
+            steps
+                .iter()
+                .find(|step| step.machine.as_deref() == Some(name))
+        };
+        let this = &*self;
+        let work = |target: Target| {
+            let (step, code) = (step_of(target.label()), codes.get(target.label()));
+            Box::pin(async move {
+                step.inspect(|step| this.announce(step));
+                this.enrol(&target, code).await
+            })
+        };
+        let only_workers = steps.iter().all(|step| step.phase == Phase::EnrolWorkers);
+        let outcomes = if self.plan.is_running && !only_workers {
+            fleet::run_sequentially(targets, work).await.outcomes
+        } else {
+            fleet::run_concurrently(targets, work).await
+        };
+        for (name, ()) in fleet::successes(&outcomes) {
+            self.cluster.old_addresses.remove(name);
+            self.completed.extend(step_of(name).cloned());
+        }
+        fleet::report_failures(outcomes)
+    }
+
+    fn read_code(&self, name: &str) -> Result<EnrolmentCode, Failure> {
+        if let Some(folder) = &self.args.consoles {
+            return Ok(install::consoles::read_address_and_enrolment_code(folder, name)?.1);
+        }
+        crate::tell!("{name} has no enrolment bundle");
+        read_enrolment_code("-")
+    }
+
+    async fn enrol(&self, target: &Target, code: Option<&EnrolmentCode>) -> Result<(), Failure> {
+        let (cluster, (entry, _)) = (&*self.cluster, self.find(target.label())?);
+        let config = cluster.config_for(entry, self.survey.version_in_force.as_deref())?;
+        let document = cluster.file.document(&config)?;
+        let link = match code {
+            Some(code) => enrol::connect_with_code(target, code, cluster.session.limits).await?,
+            None => cluster.session.connect_allow_unconfigured(target).await?,
+        };
+        if link.is_configured() {
+            return Err(Failure::failed(format!(
+                "{target}: the machine has just received a config"
+            ))
+            .with_next_step("run machinectl apply again"));
+        }
+        let sent = if install::runs_from_installer_image(&link).await? {
+            let args = install_args(self.args.timeout);
+            Box::pin(install::install_machine(
+                None,
+                &link,
+                Some(&document),
+                None,
+                &args,
+            ))
+            .await
+            .map(drop)
+        } else {
+            let stream = document.stream.expose().as_bytes();
+            enrol::enrol_with_certificate(&link, stream, false)
+                .await
+                .map(drop)
+        };
+        sent.map_err(|failure| {
+            let version = config.config.configured_kubernetes_version().to_minor_string();
+            let next = format!("if the machine's OS image is too old or too new, boot an image that contains Kubernetes {version}");
+            match failure.kind {
+                FailureKind::Refused => cluster.scrub(failure).with_next_step(next),
+                _ => cluster.scrub(failure),
+            }
+        })?;
+        drop(link);
+        // The config may move the machine to the address in the file.
+        let target = &target_of(entry).unwrap_or_else(|| target.clone());
+        if self.plan.is_running {
+            return self.wait_until_healthy(target, 1).await;
+        }
+        if entry.role.holds_ca_keys() {
+            let applied = WaitGoal::Applied(1);
+            wait::until_goal(&cluster.session, target, applied, self.args.timeout).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the options of a plain `machinectl install`, which takes the disk from the config.
+fn install_args(timeout: std::time::Duration) -> InstallArgs {
+    InstallArgs {
+        files: Vec::new(),
+        secrets: None,
+        disk: None,
+        code: None,
+        consoles: None,
+        rename: false,
+        dry_run: false,
+        wait: false,
+        timeout,
+        output: OutputArgs {
+            format: Default::default(),
+        },
+    }
+}

@@ -1,0 +1,310 @@
+//! Carries out the steps of one phase, with the code of the single-purpose commands.
+
+use std::ffi::OsString;
+use std::time::{Duration, Instant};
+
+use machine_config::cluster_file::MachineEntry;
+use machine_plan::rollout::RolloutPhase;
+use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRequest};
+
+use super::observed::{Survey, SurveyedMachine};
+use super::plan::{Action, Plan, RolloutTarget, Step};
+use super::{ManagedCluster, compare, report};
+use crate::args::{ApplyClusterArgs, StartRolloutArgs};
+use crate::client::ApiConnection;
+use crate::cluster_file::{parse_rollout_args, target_of};
+use crate::commands::{power, reset, rollout};
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::target::Target;
+use crate::wait::{self, ProgressPrinter, WaitGoal, WaitOutcome};
+
+/// How long a refused removal is retried. After a machine fails, etcd elects a leader within
+/// seconds, and Kubernetes marks the Node as not Ready after about a minute.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(180);
+
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Runs the steps of one plan.
+pub(super) struct Executor<'a> {
+    pub(super) cluster: &'a mut ManagedCluster,
+    pub(super) args: &'a ApplyClusterArgs,
+    pub(super) survey: &'a Survey,
+    pub(super) plan: &'a Plan,
+    pub(super) completed: Vec<Step>,
+}
+
+impl Executor<'_> {
+    /// Runs the steps in order, and stops at the first failure.
+    pub(super) async fn run_phase(&mut self, steps: &[Step]) -> Result<(), Failure> {
+        if steps.iter().all(|step| step.action == Action::Enrol) {
+            return Box::pin(self.enrol_all(steps)).await;
+        }
+        for (index, step) in steps.iter().enumerate() {
+            self.announce(step);
+            Box::pin(self.run_step(step)).await.map_err(|mut failure| {
+                let remaining = steps.len() - index - 1;
+                if remaining > 0 {
+                    failure.message += &format!(
+                        "\napply stopped at this failure; steps of this phase that were not started: {remaining}"
+                    );
+                }
+                failure
+            })?;
+            self.completed.push(step.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn announce(&self, step: &Step) {
+        let subject = step
+            .machine
+            .as_ref()
+            .unwrap_or(&self.cluster.file.definition.name);
+        crate::tell!("==> {subject}: {}", report::describe(step, self.plan));
+    }
+
+    async fn run_step(&mut self, step: &Step) -> Result<(), Failure> {
+        let Some(name) = step.machine.as_deref() else {
+            let starts = step.action == Action::StartRollout;
+            return self
+                .run_rollout(self.plan.rollout.as_ref().filter(|_| starts))
+                .await;
+        };
+        let (entry, machine) = self.find(name)?;
+        let (session, target) = (&self.cluster.session, self.target(entry));
+        match step.action {
+            Action::RemoveEtcdMember => self.remove_etcd_member(name).await,
+            Action::DeleteNode => self.delete_node(name).await,
+            Action::UpdateConfig => {
+                self.update_config(entry, machine).await?;
+                self.cluster.old_addresses.remove(name);
+                Ok(())
+            }
+            Action::Wait => {
+                let generation = machine.configured().map_or(1, |found| found.generation);
+                self.wait_until_healthy(&target?, generation).await
+            }
+            Action::Bootstrap => {
+                let target = target?;
+                let link = self.cluster.connect_configured(&target).await?;
+                let mut client = link.machine_client();
+                link.await_response("bootstrap", client.bootstrap(BootstrapRequest {}))
+                    .await?;
+                self.wait_until_healthy(&target, 1).await
+            }
+            Action::Reboot => Box::pin(power::reboot_and_wait(session, &target?)).await,
+            Action::Reset => {
+                let target = &target?;
+                let preflight = async || reset::check_default_reset(session, target).await;
+                let request = Box::pin(retry(name, "reset", preflight)).await?;
+                Box::pin(reset::reset_with_default_timeout(session, target, &request)).await
+            }
+            Action::Enrol | Action::StartRollout | Action::FollowRollout => Err(Failure::failed(
+                format!("the plan has a misplaced step for {name}; please report this as a bug"),
+            )),
+        }
+    }
+
+    pub(super) fn find(&self, name: &str) -> Result<(&MachineEntry, &SurveyedMachine), Failure> {
+        let mut entries = self.cluster.file.definition.machines.iter();
+        let found = entries
+            .find(|entry| entry.name == name)
+            .zip(self.survey.machine(name));
+        found.ok_or_else(|| Failure::failed(format!("the plan names the unknown machine {name}")))
+    }
+
+    pub(super) fn target(&self, entry: &MachineEntry) -> Result<Target, Failure> {
+        let target = self.cluster.target(entry);
+        target.ok_or_else(|| Failure::failed(format!("{} has no address", entry.name)))
+    }
+
+    async fn update_config(
+        &self,
+        entry: &MachineEntry,
+        machine: &SurveyedMachine,
+    ) -> Result<(), Failure> {
+        let held = machine
+            .configured()
+            .and_then(|found| found.held_version.as_deref());
+        let stream = self
+            .cluster
+            .file
+            .with_secrets(&self.cluster.config_for(entry, held)?)?;
+        let compared = machine.difference().ok_or_else(|| {
+            Failure::failed(format!("{}: the config has not been compared", entry.name))
+        })?;
+        let request = compare::apply_request(&stream, Some(compared.newest_generation));
+        let target = self.target(entry)?;
+        let link = self.cluster.connect_configured(&target).await?;
+        let mut client = link.machine_client();
+        let response = link
+            .await_response("apply-config", client.apply_config(request))
+            .await?;
+        drop(link);
+        if !self.plan.is_running {
+            return Ok(());
+        }
+        // The new config may move the machine to the address in the file.
+        let target = target_of(entry).unwrap_or(target);
+        self.wait_until_healthy(&target, response.generation).await
+    }
+
+    /// Waits until a config generation has taken effect in a bootstrapped cluster.
+    pub(super) async fn wait_until_healthy(
+        &self,
+        target: &Target,
+        generation: u64,
+    ) -> Result<(), Failure> {
+        let (session, started) = (&self.cluster.session, Instant::now());
+        let remaining = || self.args.timeout.saturating_sub(started.elapsed());
+        let progress = &mut ProgressPrinter::new(target.label());
+        let applied = WaitGoal::Applied(generation);
+        // A machine still waits for a bootstrap until it has found the bootstrapped machine.
+        while wait::until_goal_with_printer(session, target, applied, remaining(), progress).await?
+            == WaitOutcome::NeedsBootstrap
+        {
+            progress
+                .pause_between_polls("the machine to join the cluster", RETRY_DELAY)
+                .await;
+        }
+        if self.cluster.expects_ready(target.label()) {
+            wait::until_goal_with_printer(session, target, WaitGoal::Ready, remaining(), progress)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_etcd_member(&self, name: &str) -> Result<(), Failure> {
+        let Some(member) = self.survey.member(name) else {
+            return Ok(());
+        };
+        let request = EtcdRemoveMemberRequest {
+            id: member.id,
+            force: false,
+        };
+        let is_member = |machine: &SurveyedMachine| self.survey.member(&machine.name).is_some();
+        self.retry_on_any(name, "etcd member", is_member, async |link| {
+            let mut client = link.machine_client();
+            let call = client.etcd_remove_member(request);
+            link.await_response("etcd remove-member", call)
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
+    async fn delete_node(&self, name: &str) -> Result<(), Failure> {
+        let node = self.survey.node(name).cloned().unwrap_or_default();
+        let request = DeleteNodeRequest {
+            name: name.to_owned(),
+            not_ready: node.reset_operation.is_empty(),
+            order: node.reset_operation,
+        };
+        let is_control_plane = |machine: &SurveyedMachine| machine.role.is_control_plane();
+        self.retry_on_any(name, "node", is_control_plane, async |link| {
+            let mut client = link.machine_client();
+            let call = client.delete_node(request.clone());
+            link.await_response("delete the node", call).await.map(drop)
+        })
+        .await
+    }
+
+    /// Sends a request to the candidates in turn, until one accepts it.
+    async fn retry_on_any(
+        &self,
+        name: &str,
+        subject: &str,
+        is_candidate: impl Fn(&SurveyedMachine) -> bool,
+        request: impl AsyncFn(&ApiConnection) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let targets = self
+            .cluster
+            .configured_targets(&self.survey.machines, is_candidate);
+        let mut targets = targets.iter().cycle();
+        let attempt = async || {
+            let target = targets.next().ok_or_else(|| {
+                Failure::unreachable(format!("no machine can remove the {subject} {name}"))
+            })?;
+            request(&self.cluster.connect_configured(target).await?).await
+        };
+        Box::pin(retry(name, subject, attempt)).await
+    }
+
+    /// Starts a rollout to `target`, if that is set, and follows the cluster's rollout to its end.
+    async fn run_rollout(&self, target: Option<&RolloutTarget>) -> Result<(), Failure> {
+        let start = target.map(|target| self.rollout_args(target)).transpose()?;
+        let version = target.and_then(|target| target.release);
+        let own = &self.cluster.session;
+        let session = Session::from_context(own.context.clone(), own.limits);
+        let timeout = self.args.rollout_timeout;
+        let ended = Box::pin(rollout::start_and_follow(
+            session,
+            start.as_ref(),
+            version,
+            timeout,
+        ))
+        .await?;
+        match RolloutPhase::parse(&ended.state) {
+            // A rollout that waits has only unreachable workers left, which the next survey reports.
+            Some(RolloutPhase::Done | RolloutPhase::Waiting) => Ok(()),
+            _ => Err(Failure::failed(format!(
+                "the rollout of {} is {}: {}",
+                ended.version, ended.state, ended.message
+            ))
+            .with_next_step("continue with machinectl rollout resume, or end it with machinectl rollout abort; then run machinectl apply again")),
+        }
+    }
+
+    fn rollout_args(&self, target: &RolloutTarget) -> Result<StartRolloutArgs, Failure> {
+        let definition = &self.cluster.file.definition;
+        let options = definition.rollout.iter();
+        let options = options.filter(|option| !matches!(option.field, "etcd" | "except"));
+        let mut flags: Vec<_> = options
+            .map(|one| format!("{}={}", one.flag, one.value))
+            .collect();
+        flags.extend(
+            target
+                .kubernetes_minor
+                .map(|minor| format!("--kubernetes=v1.{minor}")),
+        );
+        flags.extend(target.etcd_minor.map(|minor| format!("--etcd=3.{minor}")));
+        flags.extend(target.except.iter().map(|name| format!("--except={name}")));
+        let mut arguments: Vec<OsString> = flags.into_iter().map(Into::into).collect();
+        if let Some(release) = definition
+            .release
+            .as_ref()
+            .filter(|_| target.release.is_some())
+        {
+            arguments.extend(
+                release
+                    .digest
+                    .iter()
+                    .map(|digest| format!("--digest={digest}").into()),
+            );
+            arguments.extend(["--".into(), release.file.clone().into()]);
+        }
+        parse_rollout_args(arguments)
+            .map_err(|why| Failure::usage(format!("invalid rollout options: {why}")))
+    }
+}
+
+/// Repeats an attempt until it succeeds or [`REMOVAL_TIMEOUT`] has passed, and prints each new error.
+async fn retry<T>(
+    name: &str,
+    subject: &str,
+    mut attempt: impl AsyncFnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let (started, mut progress) = (Instant::now(), ProgressPrinter::new(name));
+    loop {
+        match attempt().await {
+            Err(failure) if started.elapsed() < REMOVAL_TIMEOUT => {
+                progress.print_if_changed(subject, &format!("retrying: {}", failure.message));
+            }
+            result => return result,
+        }
+        progress
+            .pause_between_polls("the removal to be accepted", RETRY_DELAY)
+            .await;
+    }
+}

@@ -1,0 +1,166 @@
+//! The observed state of a cluster, which `survey` collects and `plan` evaluates.
+
+use machine_config::Role;
+use machine_config::cluster_file::{FieldChange, MachineState};
+use machine_plan::release::OsVersion;
+use machine_plan::rollout::RolloutPhase;
+use machined_proto::v1::{EtcdMember, KubernetesNode};
+
+/// Everything that was observed about a cluster at one time.
+#[derive(Debug, Clone)]
+pub(super) struct Survey {
+    /// The machines of the cluster file, in the file's order.
+    pub(super) machines: Vec<SurveyedMachine>,
+    /// The Kubernetes Nodes, or the reason why they are unknown.
+    pub(super) nodes: Result<Vec<KubernetesNode>, String>,
+    /// The etcd members, or the reason why they are unknown. Empty if etcd is external.
+    pub(super) members: Result<Vec<EtcdMember>, String>,
+    /// The phase of the cluster's latest rollout.
+    pub(super) rollout: Option<RolloutPhase>,
+    /// The `kubernetesVersion` for new machines, if the cluster runs an older one than the file's.
+    pub(super) version_in_force: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct SurveyedMachine {
+    pub(super) name: String,
+    pub(super) role: Role,
+    pub(super) state: MachineState,
+    pub(super) found: Found,
+}
+
+/// What responded at a machine's address.
+#[derive(Debug, Clone)]
+pub(super) enum Found {
+    /// The machine has a config of this cluster.
+    Configured(Box<ConfiguredMachine>),
+    /// The machine has no config, and has an enrolment bundle of this cluster.
+    AwaitingWithBundle,
+    /// The machine has no config, and shows an enrolment code on its console.
+    AwaitingWithCode,
+    /// The certificate is not this machine's, for example because it is from another cluster.
+    Untrusted {
+        reason: String,
+    },
+    Unreachable {
+        reason: String,
+    },
+    /// The machine is gone, and the cluster no longer lists it.
+    NotContacted,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct ConfiguredMachine {
+    pub(super) generation: u64,
+    pub(super) os_version: Option<OsVersion>,
+    /// The lowest and the highest minor version of the machine's Kubernetes components.
+    pub(super) kubernetes_minors: Option<(u16, u16)>,
+    pub(super) etcd_minor: Option<u16>,
+    /// Whether the machine has etcd state or a bootstrap request. `None` if it did not report that.
+    pub(super) is_bootstrapped: Option<bool>,
+    /// Whether the machine has ever been in a Kubernetes cluster. Older agents do not report that.
+    pub(super) has_joined: Option<bool>,
+    /// Whether the whole config has taken effect and, if that is expected, the node is Ready.
+    pub(super) is_healthy: bool,
+    /// The parts of the active config that the machine could not apply.
+    pub(super) not_applied: Vec<String>,
+    /// The settings of the active config that wait for a reboot.
+    pub(super) pending_reboot: Vec<String>,
+    /// The machine's `kubernetesVersion`, if its config keeps that version until after a rollout.
+    pub(super) held_version: Option<String>,
+    pub(super) config: ConfigState,
+}
+
+/// How a machine's config compares with the cluster file.
+#[derive(Debug, Clone, Default)]
+pub(super) enum ConfigState {
+    /// The machine is not selected, or is to be removed.
+    #[default]
+    NotCompared,
+    Current,
+    /// The config is current, but the agent is too old to compare a worker's secrets.
+    CurrentExceptUnknownSecrets,
+    Differs(ConfigDifference),
+    /// The machine does not accept the cluster file's config.
+    Refused {
+        reason: String,
+    },
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct ConfigDifference {
+    /// The newest generation at the time of the comparison, which the update must replace.
+    pub(super) newest_generation: u64,
+    pub(super) changes: Vec<FieldChange>,
+    pub(super) secrets_change: bool,
+    /// The changes that will take effect only after a reboot.
+    pub(super) needs_reboot: Vec<String>,
+    /// Describes a change to the machine that `apply` did not make.
+    pub(super) drift: Option<String>,
+}
+
+impl Survey {
+    pub(super) fn machine(&self, name: &str) -> Option<&SurveyedMachine> {
+        self.machines.iter().find(|machine| machine.name == name)
+    }
+
+    pub(super) fn node(&self, name: &str) -> Option<&KubernetesNode> {
+        self.nodes.iter().flatten().find(|node| node.name == name)
+    }
+
+    pub(super) fn member(&self, name: &str) -> Option<&EtcdMember> {
+        self.members
+            .iter()
+            .flatten()
+            .find(|member| member.name == name)
+    }
+}
+
+impl SurveyedMachine {
+    pub(super) fn configured(&self) -> Option<&ConfiguredMachine> {
+        match &self.found {
+            Found::Configured(machine) => Some(machine),
+            _ => None,
+        }
+    }
+
+    pub(super) fn difference(&self) -> Option<&ConfigDifference> {
+        match &self.configured()?.config {
+            ConfigState::Differs(difference) => Some(difference),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_present(&self) -> bool {
+        self.state == MachineState::Present
+    }
+
+    pub(super) fn awaits_enrolment(&self) -> bool {
+        matches!(
+            self.found,
+            Found::AwaitingWithBundle | Found::AwaitingWithCode
+        )
+    }
+
+    /// Returns why the machine's state is unknown, if it is.
+    pub(super) fn contact_error(&self) -> Option<&str> {
+        match &self.found {
+            Found::Untrusted { reason } | Found::Unreachable { reason } => Some(reason),
+            _ => None,
+        }
+    }
+}
+
+impl Found {
+    /// Returns the value of `status` in the JSON output.
+    pub(super) fn as_str(&self) -> &'static str {
+        match self {
+            Self::Configured(_) => "configured",
+            Self::AwaitingWithBundle => "awaiting-enrolment",
+            Self::AwaitingWithCode => "awaiting-code",
+            Self::Untrusted { .. } => "untrusted",
+            Self::Unreachable { .. } => "unreachable",
+            Self::NotContacted => "not-contacted",
+        }
+    }
+}

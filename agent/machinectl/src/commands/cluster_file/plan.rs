@@ -1,0 +1,393 @@
+//! Decides which steps make a cluster match its file, and what forbids them. Planning is pure.
+
+mod guards;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+
+use std::collections::BTreeSet;
+
+use machine_config::Role;
+use machine_config::cluster_file::MachineState;
+use machine_plan::release::OsVersion;
+use serde::Serialize;
+
+use super::observed::{ConfigState, Found, Survey, SurveyedMachine};
+use guards::ClusterState;
+pub(super) use upgrade::RolloutTarget;
+
+/// The versions in the cluster file, and the options on the command line.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Goal {
+    pub(super) release: Option<OsVersion>,
+    pub(super) kubernetes_minor: u16,
+    pub(super) etcd_minor: Option<u16>,
+    /// The workers that rollouts leave out.
+    pub(super) except: BTreeSet<String>,
+    /// The machines that `-n` selects. `None` selects all machines.
+    pub(super) selected: Option<BTreeSet<String>>,
+    pub(super) bootstrap: bool,
+    pub(super) replace: BTreeSet<String>,
+    pub(super) reboot: bool,
+    /// Whether enrolment codes are available, from a terminal or from console logs.
+    pub(super) can_read_codes: bool,
+}
+
+/// The phases of `apply`, in order. The cluster is surveyed again after each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    FollowRollout,
+    RemoveLostMachines,
+    Configs,
+    EnrolControlPlanes,
+    Bootstrap,
+    EnrolWorkers,
+    Rollout,
+    ConfigsAfterRollout,
+    EnrolAfterRollout,
+    Reboot,
+    Reset,
+    FinalWait,
+}
+
+/// The kinds of step. The serialized names are part of the JSON output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Action {
+    RemoveEtcdMember,
+    DeleteNode,
+    UpdateConfig,
+    /// Waits until a machine is healthy, and changes nothing.
+    Wait,
+    Enrol,
+    Bootstrap,
+    StartRollout,
+    FollowRollout,
+    Reboot,
+    Reset,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) phase: Phase,
+    pub(super) action: Action,
+    /// The machine's name. `None` for a rollout.
+    pub(super) machine: Option<String>,
+}
+
+/// The reasons for which `apply` changes nothing. The serialized names are part of the JSON output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum BlockerKind {
+    Unreachable,
+    Untrusted,
+    ConfigRefused,
+    NeedsBootstrap,
+    ClusterLost,
+    NameTaken,
+    NamesUnknown,
+    NeedsCode,
+    StillResponds,
+    Downgrade,
+    UnlistedControlPlane,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Blocker {
+    pub(super) kind: BlockerKind,
+    pub(super) machine: Option<String>,
+    pub(super) message: String,
+    pub(super) next: String,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Plan {
+    /// The steps, in order.
+    pub(super) steps: Vec<Step>,
+    /// If there is any blocker, no step may be carried out.
+    pub(super) blockers: Vec<Blocker>,
+    /// The versions that the `StartRollout` step upgrades to.
+    pub(super) rollout: Option<RolloutTarget>,
+    /// The selected machines whose state is unknown, and which therefore get no step.
+    pub(super) skipped: Vec<String>,
+    /// The Nodes and etcd members that the file does not name. They are never changed.
+    pub(super) unlisted: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// Whether Kubernetes has been bootstrapped, so that machines can become healthy.
+    pub(super) is_running: bool,
+}
+
+impl Plan {
+    /// Returns the steps of the first phase.
+    pub(super) fn first_phase(&self) -> &[Step] {
+        let mut phases = self.steps.chunk_by(|a, b| a.phase == b.phase);
+        phases.next().unwrap_or_default()
+    }
+
+    /// Whether any step changes a machine or the cluster.
+    pub(super) fn has_changes(&self) -> bool {
+        self.steps.iter().any(|step| step.action != Action::Wait)
+    }
+}
+
+/// Returns the steps that make the surveyed cluster match the goal.
+pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
+    let state = guards::cluster_state(survey);
+    let mut planner = Planner {
+        goal,
+        survey,
+        state,
+        plan: Plan {
+            unlisted: unlisted_names(survey),
+            is_running: state == ClusterState::Running,
+            ..Plan::default()
+        },
+    };
+    let has_rollout = planner.plan_rollout();
+    planner.plan_removals();
+    let defers_configs = planner.plan_configs(has_rollout);
+    planner.plan_enrolments(defers_configs);
+    planner.check_contact();
+    planner.plan_bootstrap();
+    planner.plan_reboots();
+    planner.postpone_needless_waits();
+    planner.plan.steps.sort_by_key(|step| step.phase);
+    planner.check_names();
+    let mut plan = planner.plan;
+    // Machines reboot during a rollout, so the rest is evaluated only after the rollout.
+    if plan
+        .steps
+        .first()
+        .is_some_and(|step| step.phase == Phase::FollowRollout)
+    {
+        plan.blockers.clear();
+    }
+    plan
+}
+
+struct Planner<'a> {
+    goal: &'a Goal,
+    survey: &'a Survey,
+    state: ClusterState,
+    plan: Plan,
+}
+
+impl<'a> Planner<'a> {
+    /// Returns the selected machines: etcd machines, control planes, then workers.
+    fn selected(&self) -> Vec<&'a SurveyedMachine> {
+        let names = self.goal.selected.as_ref();
+        let machines = self.survey.machines.iter();
+        let mut machines: Vec<_> = machines
+            .filter(|machine| names.is_none_or(|names| names.contains(&machine.name)))
+            .collect();
+        machines.sort_by_key(|machine| role_rank(machine.role));
+        machines
+    }
+
+    fn add(&mut self, phase: Phase, action: Action, machine: &SurveyedMachine) {
+        self.plan.steps.push(Step {
+            phase,
+            action,
+            machine: Some(machine.name.clone()),
+        });
+    }
+
+    fn block(&mut self, kind: BlockerKind, machine: Option<&str>, message: String, next: &str) {
+        self.plan.blockers.push(Blocker {
+            kind,
+            machine: machine.map(str::to_owned),
+            message,
+            next: next.to_owned(),
+        });
+    }
+
+    fn plan_removals(&mut self) {
+        let mut machines = self.selected();
+        machines.retain(|machine| !machine.is_present());
+        machines.sort_by_key(|machine| std::cmp::Reverse(role_rank(machine.role)));
+        for machine in machines {
+            let name = machine.name.as_str();
+            let (node, member) = (self.survey.node(name), self.survey.member(name));
+            let was_reset = machine.awaits_enrolment()
+                || node.is_some_and(|node| !node.reset_operation.is_empty());
+            let lists_are_known = self.survey.nodes.is_ok()
+                && (machine.role == Role::Worker || self.survey.members.is_ok());
+            match (machine.state, machine.configured()) {
+                (MachineState::Gone, Some(_)) => self.block(
+                    BlockerKind::StillResponds,
+                    Some(name),
+                    format!("{name} is marked as gone, but it still responds"),
+                    "set state: removed to drain and reset the machine",
+                ),
+                (_, Some(_)) => self.add(Phase::Reset, Action::Reset, machine),
+                (_, None) if !lists_are_known && self.state == ClusterState::Running => {
+                    self.plan.skipped.push(name.to_owned());
+                    self.plan.warnings.push(format!(
+                        "cannot check whether the cluster still lists {name}"
+                    ));
+                }
+                (MachineState::Removed, None) if !was_reset => {
+                    if node.is_some() || member.is_some() {
+                        self.plan.skipped.push(name.to_owned());
+                        self.plan.warnings.push(format!(
+                            "{name} cannot be reset because it does not respond; if the machine no longer exists, set state: gone"
+                        ));
+                    }
+                }
+                (_, None) => {
+                    if member.is_some() {
+                        self.add(Phase::RemoveLostMachines, Action::RemoveEtcdMember, machine);
+                    }
+                    if node.is_some() {
+                        self.add(Phase::RemoveLostMachines, Action::DeleteNode, machine);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Plans the config updates. Returns whether they must wait for the rollout, because the
+    /// machines' current versions do not accept the new configs.
+    fn plan_configs(&mut self, has_rollout: bool) -> bool {
+        let machines = self
+            .selected()
+            .into_iter()
+            .filter(|machine| machine.is_present());
+        let mut machines: Vec<_> = machines
+            .filter_map(|machine| Some((machine, machine.configured()?)))
+            .collect();
+        // Repair unhealthy machines first, and wait for the other unhealthy ones, so that a rerun
+        // does not carry a bad setting past the machine on which it failed.
+        machines.sort_by_key(|(machine, found)| {
+            (
+                role_rank(machine.role),
+                found.is_healthy,
+                machine.difference().is_none(),
+            )
+        });
+        let is_refused = |config: &ConfigState| matches!(config, ConfigState::Refused { .. });
+        let defers = has_rollout && machines.iter().any(|(_, found)| is_refused(&found.config));
+        for (machine, found) in machines {
+            let name = machine.name.as_str();
+            let mut updates_later =
+                has_rollout && found.held_version.is_some() && !self.goal.except.contains(name);
+            match &found.config {
+                ConfigState::Differs(_) | ConfigState::Refused { .. } if defers => {
+                    updates_later = true;
+                }
+                ConfigState::Differs(_) => self.add(Phase::Configs, Action::UpdateConfig, machine),
+                ConfigState::Refused { reason } => self.block(
+                    BlockerKind::ConfigRefused,
+                    Some(name),
+                    reason.clone(),
+                    "correct the cluster file",
+                ),
+                _ if !found.is_healthy && self.plan.is_running => {
+                    self.add(Phase::Configs, Action::Wait, machine);
+                }
+                _ => {}
+            }
+            if matches!(found.config, ConfigState::CurrentExceptUnknownSecrets) {
+                self.plan.warnings.push(format!(
+                    "the agent on {name} is too old to compare secrets; they are sent only with a config change"
+                ));
+            }
+            if updates_later {
+                self.add(Phase::ConfigsAfterRollout, Action::UpdateConfig, machine);
+            }
+        }
+        defers
+    }
+
+    fn plan_enrolments(&mut self, after_rollout: bool) {
+        for machine in self.selected() {
+            if !machine.is_present() || !machine.awaits_enrolment() {
+                continue;
+            }
+            let name = machine.name.as_str();
+            if self.goal.replace.contains(name) && self.survey.member(name).is_some() {
+                self.add(Phase::RemoveLostMachines, Action::RemoveEtcdMember, machine);
+            }
+            let phase = match machine.role {
+                _ if after_rollout => Phase::EnrolAfterRollout,
+                Role::Worker => Phase::EnrolWorkers,
+                Role::ControlPlane | Role::Etcd => Phase::EnrolControlPlanes,
+            };
+            self.add(phase, Action::Enrol, machine);
+            if matches!(machine.found, Found::AwaitingWithCode) && !self.goal.can_read_codes {
+                self.block(
+                    BlockerKind::NeedsCode,
+                    Some(name),
+                    format!("{name} shows an enrolment code, and there is no terminal to enter it"),
+                    "pass --consoles DIR, or give the machine a bundle with machinectl gen seed",
+                );
+            }
+        }
+    }
+
+    fn plan_reboots(&mut self) {
+        for machine in self.selected() {
+            let is_pending = machine
+                .configured()
+                .is_some_and(|found| !found.pending_reboot.is_empty());
+            let will_be_pending = machine
+                .difference()
+                .is_some_and(|one| !one.needs_reboot.is_empty());
+            if self.goal.reboot && machine.is_present() && (is_pending || will_be_pending) {
+                self.add(Phase::Reboot, Action::Reboot, machine);
+            }
+        }
+    }
+
+    /// Moves a wait to the end if no later step depends on it. Every step depends on healthy
+    /// control planes, but only the update of another worker depends on a healthy worker.
+    fn postpone_needless_waits(&mut self) {
+        let workers = self
+            .survey
+            .machines
+            .iter()
+            .filter(|machine| machine.role == Role::Worker);
+        let workers: BTreeSet<_> = workers.map(|machine| &machine.name).collect();
+        let is_worker = |step: &Step| {
+            step.machine
+                .as_ref()
+                .is_some_and(|name| workers.contains(name))
+        };
+        let steps = &mut self.plan.steps;
+        let has_changes = steps.iter().any(|step| step.action != Action::Wait);
+        let updates_worker = steps.iter().any(|step| {
+            (step.phase, step.action) == (Phase::Configs, Action::UpdateConfig) && is_worker(step)
+        });
+        for step in steps.iter_mut().filter(|step| step.action == Action::Wait) {
+            if !has_changes || (is_worker(step) && !updates_worker) {
+                step.phase = Phase::FinalWait;
+            }
+        }
+    }
+}
+
+fn role_rank(role: Role) -> u8 {
+    match role {
+        Role::Etcd => 0,
+        Role::ControlPlane => 1,
+        Role::Worker => 2,
+    }
+}
+
+fn unlisted_names(survey: &Survey) -> Vec<String> {
+    let listed: BTreeSet<_> = survey
+        .machines
+        .iter()
+        .map(|machine| &machine.name)
+        .collect();
+    let nodes = survey.nodes.iter().flatten().map(|node| &node.name);
+    let members = survey.members.iter().flatten().map(|member| &member.name);
+    let unlisted = nodes
+        .chain(members)
+        .filter(|name| !name.is_empty() && !listed.contains(name));
+    unlisted
+        .cloned()
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
+}

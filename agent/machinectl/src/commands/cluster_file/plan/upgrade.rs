@@ -1,0 +1,136 @@
+//! Decides whether the cluster needs a rollout, and which versions the rollout upgrades to.
+
+use std::collections::BTreeSet;
+
+use machine_config::Role;
+use machine_plan::release::OsVersion;
+use machine_plan::rollout::RolloutPhase;
+
+use super::{Action, BlockerKind, Phase, Planner, Step};
+
+/// The versions that a rollout changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RolloutTarget {
+    pub(crate) release: Option<OsVersion>,
+    pub(crate) kubernetes_minor: Option<u16>,
+    pub(crate) etcd_minor: Option<u16>,
+    /// The workers to leave out: those that the file excepts, removes or does not name.
+    pub(crate) except: Vec<String>,
+}
+
+impl Planner<'_> {
+    /// Plans the rollout step, and returns whether there is one.
+    pub(super) fn plan_rollout(&mut self) -> bool {
+        let target = self.outdated_versions();
+        let is_needed = target != RolloutTarget::default();
+        if self.goal.selected.is_some() {
+            if is_needed {
+                let warning = "the cluster needs a rollout, which apply starts only without -n";
+                self.plan.warnings.push(warning.to_owned());
+            }
+            return false;
+        }
+        let (phase, action) = match self.survey.rollout {
+            Some(RolloutPhase::Running | RolloutPhase::Held | RolloutPhase::OutsideHours) => {
+                (Phase::FollowRollout, Action::FollowRollout)
+            }
+            _ if !is_needed => return false,
+            // An operator must resume the rollout, but a config change may be needed first.
+            Some(RolloutPhase::Paused | RolloutPhase::Stopped) => {
+                (Phase::Rollout, Action::FollowRollout)
+            }
+            Some(RolloutPhase::Waiting | RolloutPhase::Aborted | RolloutPhase::Done) | None => {
+                let except = self.workers_to_leave_out();
+                self.plan.rollout = Some(RolloutTarget { except, ..target });
+                (Phase::Rollout, Action::StartRollout)
+            }
+        };
+        let machine = None;
+        self.plan.steps.push(Step {
+            phase,
+            action,
+            machine,
+        });
+        true
+    }
+
+    /// Returns the file's versions that some machine does not run yet, and refuses downgrades.
+    fn outdated_versions(&mut self) -> RolloutTarget {
+        let (goal, mut target) = (self.goal, RolloutTarget::default());
+        let mut downgrade = None;
+        for machine in self
+            .survey
+            .machines
+            .iter()
+            .filter(|machine| machine.is_present())
+        {
+            let name = machine.name.as_str();
+            let Some(found) = machine.configured().filter(|_| !goal.except.contains(name)) else {
+                continue;
+            };
+            let mut newer = None;
+            if let Some((running, wanted)) = found.os_version.zip(goal.release) {
+                target.release = target.release.or((running < wanted).then_some(wanted));
+                newer = (running > wanted).then(|| (format!("version {running}"), "release"));
+            }
+            if let Some((lowest, highest)) = found.kubernetes_minors {
+                let wanted = goal.kubernetes_minor;
+                target.kubernetes_minor = target
+                    .kubernetes_minor
+                    .or((lowest < wanted).then_some(wanted));
+                if highest > wanted {
+                    newer = Some((
+                        format!("Kubernetes v1.{highest}"),
+                        "cluster.kubernetesVersion",
+                    ));
+                }
+            }
+            if let Some((running, wanted)) = found.etcd_minor.zip(goal.etcd_minor) {
+                target.etcd_minor = target.etcd_minor.or((running < wanted).then_some(wanted));
+                if running > wanted {
+                    newer = Some((format!("etcd 3.{running}"), "rollout.etcd"));
+                }
+            }
+            downgrade = downgrade.or(newer.map(|newer| (name, newer)));
+        }
+        if let Some((name, (version, field))) = downgrade {
+            let message = format!(
+                "{name} runs {version}, which is newer than the file's, and apply does not downgrade"
+            );
+            let next = format!("set {field} to the version that the cluster runs");
+            self.block(BlockerKind::Downgrade, Some(name), message, &next);
+        }
+        target
+    }
+
+    /// A rollout covers every Node, so those that the file does not keep must be left out. That is
+    /// possible only for workers.
+    fn workers_to_leave_out(&mut self) -> Vec<String> {
+        let survey = self.survey;
+        let kept = survey.machines.iter().filter(|machine| {
+            let is_excepted = self.goal.except.contains(&machine.name);
+            machine.role != Role::Worker || (machine.is_present() && !is_excepted)
+        });
+        let kept: BTreeSet<_> = kept.map(|machine| &machine.name).collect();
+        let mut except = Vec::new();
+        let nodes = survey.nodes.iter().flatten();
+        for node in nodes.filter(|node| node.runs_machined && !kept.contains(&node.name)) {
+            if node.control_plane {
+                let message = format!(
+                    "a rollout would upgrade the control plane {}, which the file does not name",
+                    node.name
+                );
+                let next = "add the machine to the cluster file";
+                self.block(
+                    BlockerKind::UnlistedControlPlane,
+                    Some(&node.name),
+                    message,
+                    next,
+                );
+            } else {
+                except.push(node.name.clone());
+            }
+        }
+        except
+    }
+}

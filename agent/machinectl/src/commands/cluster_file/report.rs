@@ -1,0 +1,275 @@
+//! Formats a survey and its plan as text and as JSON. The JSON is a stable interface.
+
+use std::fmt::Write;
+
+use machine_config::cluster_file::FieldChange;
+use serde_json::{Value, json};
+use similar::TextDiff;
+
+use super::ManagedCluster;
+use super::observed::{Survey, SurveyedMachine};
+use super::plan::{Action, Phase, Plan, RolloutTarget, Step};
+use crate::failure::Failure;
+use crate::name;
+use crate::output::pluralize;
+
+/// The most machine names that one message lists.
+const MAX_LISTED_NAMES: usize = 10;
+
+/// Whether the cluster differs from its file.
+pub(super) fn differs(survey: &Survey, plan: &Plan) -> bool {
+    let mut configured = survey
+        .machines
+        .iter()
+        .filter_map(SurveyedMachine::configured);
+    plan.has_changes()
+        || !plan.blockers.is_empty()
+        || configured.any(|machine| !machine.not_applied.is_empty())
+}
+
+pub(super) fn fail_if_machines_were_skipped(plan: &Plan) -> Result<(), Failure> {
+    if plan.skipped.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::unreachable(format!(
+        "skipped {} whose state is unknown: {}",
+        pluralize(plan.skipped.len(), "machine"),
+        list_names(&plan.skipped)
+    ))
+    .with_next_step("run the command again when the machines respond"))
+}
+
+pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) -> Value {
+    let rollout = plan.rollout.as_ref().map(|target| {
+        json!({
+            "release": target.release.map(|version| version.to_string()),
+            "kubernetes": target.kubernetes_minor.map(|minor| format!("v1.{minor}")),
+            "etcd": target.etcd_minor.map(|minor| format!("3.{minor}")),
+            "except": target.except,
+        })
+    });
+    json!({
+        "cluster": cluster.file.definition.name,
+        "differs": differs(survey, plan),
+        "machines": survey.machines.iter().map(machine_to_json).collect::<Value>(),
+        "steps": steps_to_json(&plan.steps, plan),
+        "rollout": rollout,
+        "blockers": plan.blockers,
+        "skipped": plan.skipped,
+        "unlisted": plan.unlisted,
+        "warnings": cluster.warnings.iter().chain(&plan.warnings).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn steps_to_json(steps: &[Step], plan: &Plan) -> Value {
+    let step = |step: &Step| json!({ "action": step.action, "machine": step.machine, "description": describe(step, plan) });
+    steps.iter().map(step).collect()
+}
+
+fn machine_to_json(machine: &SurveyedMachine) -> Value {
+    let (found, difference) = (machine.configured(), machine.difference());
+    let minor = found.and_then(|found| found.kubernetes_minors);
+    json!({
+        "name": machine.name,
+        "role": machine.role.as_str(),
+        "state": machine.state.as_str(),
+        "status": machine.found.as_str(),
+        "error": machine.contact_error(),
+        "generation": found.map(|found| found.generation),
+        "version": found.and_then(|found| found.os_version).map(|version| version.to_string()),
+        "kubernetes": minor.map(|(lowest, _)| format!("v1.{lowest}")),
+        "healthy": found.is_some_and(|found| found.is_healthy),
+        "configDiffers": difference.is_some(),
+        "changes": difference.map_or(&[][..], |one| &one.changes),
+        "secretsChange": difference.is_some_and(|one| one.secrets_change),
+        "drift": difference.and_then(|one| one.drift.as_ref()),
+        "needsReboot": needs_reboot(machine),
+        "notApplied": found.map_or(&[][..], |found| &found.not_applied),
+    })
+}
+
+/// Returns the settings that wait for a reboot now, or will after the update.
+pub(super) fn needs_reboot(machine: &SurveyedMachine) -> Vec<&String> {
+    let now = machine
+        .configured()
+        .into_iter()
+        .flat_map(|found| &found.pending_reboot);
+    let later = machine
+        .difference()
+        .into_iter()
+        .flat_map(|one| &one.needs_reboot);
+    let mut all: Vec<_> = now.chain(later).collect();
+    all.sort();
+    all.dedup();
+    all
+}
+
+pub(super) fn to_text(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) -> String {
+    let mut text = String::new();
+    // Machines with the same details share one section, so that a large cluster stays readable.
+    let mut sections: Vec<(Vec<String>, String)> = Vec::new();
+    for machine in &survey.machines {
+        let details = machine_details(machine, plan);
+        match sections.iter_mut().find(|(_, other)| *other == details) {
+            _ if details.is_empty() => {}
+            Some((names, _)) => names.push(machine.name.clone()),
+            None => sections.push((vec![machine.name.clone()], details)),
+        }
+    }
+    for (names, details) in sections {
+        let _ = writeln!(text, "{}:\n{details}", names.join(", "));
+    }
+    let mut notes = String::new();
+    for warning in cluster.warnings.iter().chain(&plan.warnings) {
+        let _ = writeln!(notes, "warning: {warning}");
+    }
+    if !plan.unlisted.is_empty() {
+        let names = list_names(&plan.unlisted);
+        let _ = writeln!(
+            notes,
+            "note: not in the cluster file, and left unchanged: {names}"
+        );
+    }
+    let same_kind = |a: &Step, b: &Step| (a.phase, a.action) == (b.phase, b.action);
+    for (number, steps) in (1..).zip(plan.steps.chunk_by(same_kind)) {
+        let names: Vec<_> = steps
+            .iter()
+            .filter_map(|step| step.machine.clone())
+            .collect();
+        let heading = if number == 1 { "Steps:\n" } else { "" };
+        let separator = if names.is_empty() { "" } else { ": " };
+        let (description, names) = (describe(&steps[0], plan), names.join(", "));
+        let _ = writeln!(
+            notes,
+            "{heading}  {number}. {description}{separator}{names}"
+        );
+    }
+    for blocker in &plan.blockers {
+        let _ = writeln!(
+            notes,
+            "blocked: {}\n  next: {}",
+            blocker.message, blocker.next
+        );
+    }
+    if !differs(survey, plan) {
+        let checked = survey.machines.iter().filter(|machine| {
+            machine.is_present()
+                && machine.configured().is_some()
+                && cluster.is_selected(&machine.name)
+        });
+        let (count, path) = (
+            pluralize(checked.count(), "machine"),
+            cluster.file.path.display(),
+        );
+        let _ = writeln!(notes, "No changes: compared {count} with {path}.");
+    }
+    text + &name::insert_program_name_and_context(notes)
+}
+
+/// Describes a step, without the name of its machine.
+pub(super) fn describe(step: &Step, plan: &Plan) -> String {
+    let text = match step.action {
+        Action::RemoveEtcdMember => "remove the old etcd member",
+        Action::DeleteNode => "delete the Node",
+        Action::UpdateConfig if step.phase == Phase::ConfigsAfterRollout => {
+            "update the config for the new versions"
+        }
+        Action::UpdateConfig => "update the config",
+        Action::Wait => "wait until healthy",
+        Action::Enrol => "enrol, or install to disk from the installer image",
+        Action::Bootstrap => "bootstrap a new cluster",
+        Action::StartRollout => {
+            return plan
+                .rollout
+                .as_ref()
+                .map(describe_rollout)
+                .unwrap_or_default();
+        }
+        Action::FollowRollout => "follow the open rollout",
+        Action::Reboot => "drain and reboot",
+        Action::Reset => "drain, remove from the cluster and WIPE the state and etcd partitions",
+    };
+    text.to_owned()
+}
+
+fn describe_rollout(target: &RolloutTarget) -> String {
+    let versions = [
+        target.release.map(|version| format!("version {version}")),
+        target.etcd_minor.map(|minor| format!("etcd 3.{minor}")),
+        target
+            .kubernetes_minor
+            .map(|minor| format!("Kubernetes v1.{minor}")),
+    ];
+    let versions: Vec<_> = versions.into_iter().flatten().collect();
+    let except = match target.except.as_slice() {
+        [] => String::new(),
+        names => format!(", except to {}", list_names(names)),
+    };
+    format!(
+        "roll out {}, which reboots the machines{except}",
+        versions.join(" and ")
+    )
+}
+
+fn machine_details(machine: &SurveyedMachine, plan: &Plan) -> String {
+    let mut lines = Vec::new();
+    if let Some(reason) = machine
+        .contact_error()
+        .filter(|_| plan.skipped.contains(&machine.name))
+    {
+        lines.push(format!("{}: {reason}", machine.found.as_str()));
+    }
+    if let Some(difference) = machine.difference() {
+        lines.extend(
+            difference
+                .drift
+                .iter()
+                .map(|drift| format!("drift: {drift}")),
+        );
+        lines.extend(difference.changes.iter().map(format_change));
+        if difference.secrets_change {
+            lines.push("~ secrets (values are not shown)".to_owned());
+        } else if difference.changes.is_empty() && difference.drift.is_none() {
+            lines.push("~ a value that is not shown, such as a Secret in a manifest".to_owned());
+        }
+    }
+    let not_applied = machine
+        .configured()
+        .into_iter()
+        .flat_map(|found| &found.not_applied);
+    lines.extend(not_applied.map(|text| format!("not applied: {text}")));
+    lines.extend(
+        needs_reboot(machine)
+            .iter()
+            .map(|text| format!("needs a reboot: {text}")),
+    );
+    let lines = lines.iter().flat_map(|text| text.lines());
+    lines.map(|line| format!("  {line}\n")).collect()
+}
+
+fn format_change(FieldChange { path, old, new }: &FieldChange) -> String {
+    let sign = match (old, new) {
+        (None, _) => '+',
+        (_, None) => '-',
+        _ => '~',
+    };
+    let texts = [old, new].map(|value| value.as_ref().and_then(Value::as_str).unwrap_or_default());
+    if texts.iter().any(|text| text.contains('\n')) {
+        let diff = TextDiff::from_lines(texts[0], texts[1])
+            .unified_diff()
+            .to_string();
+        let lines: String = diff.lines().map(|line| format!("\n    {line}")).collect();
+        return format!("{sign} {path}:{lines}");
+    }
+    let values: Vec<_> = old.iter().chain(new).map(Value::to_string).collect();
+    format!("{sign} {path}: {}", values.join(" -> "))
+}
+
+fn list_names(names: &[String]) -> String {
+    match names.split_at_checked(MAX_LISTED_NAMES) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}

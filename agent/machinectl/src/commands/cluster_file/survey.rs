@@ -1,0 +1,307 @@
+//! Observes the machines of a cluster file, the cluster's Nodes and its etcd members. A survey
+//! changes nothing, and sends secrets only to machines that already have a config.
+
+use futures_util::StreamExt;
+use machine_config::cluster_file::{MachineEntry, MachineState};
+use machine_config::{KubernetesVersion, NetworkAddon};
+use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::rollout::RolloutPhase;
+use machined_proto::v1::{
+    EtcdMembersRequest, GetMinorsRequest, GetMinorsResponse, GetRolloutRequest, ListNodesRequest,
+    StatusRequest,
+};
+
+use super::observed::{ConfiguredMachine, Found, Survey, SurveyedMachine};
+use super::{ManagedCluster, compare};
+use crate::client::{self, ApiConnection};
+use crate::commands::bootstrap::query_bootstrap_state;
+use crate::failure::{Failure, FailureKind};
+use crate::target::Target;
+use crate::wait::{self, ProgressPrinter};
+
+/// How many machines are surveyed at once. An unreachable machine occupies a slot until it times out.
+const CONCURRENT_MACHINES: usize = 64;
+
+/// The common name of the self-signed certificate of a machine that shows an enrolment code.
+const CODE_CERTIFICATE_NAME: &str = "machined-enrolment";
+
+/// Surveys the cluster, and reports progress if that takes long.
+pub(super) async fn survey(cluster: &ManagedCluster) -> Survey {
+    let mut progress = ProgressPrinter::new(&cluster.file.definition.name);
+    let work = Box::pin(survey_quietly(cluster));
+    progress
+        .run_with_still_waiting_messages("the machines to respond", work)
+        .await
+}
+
+async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
+    let entries = &cluster.file.definition.machines;
+    // The control planes come first, because they determine the Kubernetes version in force.
+    let is_control_plane = |entry: &&MachineEntry| {
+        entry.role.is_control_plane() && entry.state == MachineState::Present
+    };
+    let (first, rest): (Vec<_>, Vec<_>) = entries.iter().partition(is_control_plane);
+    let (gone, rest): (Vec<_>, Vec<_>) =
+        (rest.into_iter()).partition(|entry| entry.state == MachineState::Gone);
+    let mut machines = survey_machines(cluster, first, false).await;
+    let version_in_force = version_in_force(&machines);
+    machines.extend(survey_machines(cluster, rest, version_in_force.is_some()).await);
+
+    let is_api_server = |machine: &SurveyedMachine| machine.role.is_control_plane();
+    let nodes = query_any(cluster, &machines, is_api_server, async |link| {
+        let mut client = link.machine_client();
+        let call = client.list_nodes(ListNodesRequest {});
+        Ok(link.await_response("list the nodes", call).await?.nodes)
+    });
+    let rollout = query_any(cluster, &machines, is_api_server, async |link| {
+        let mut client = link.rollout_client();
+        let call = client.get_rollout(GetRolloutRequest {});
+        Ok(RolloutPhase::parse(
+            &link.await_response("rollout", call).await?.state,
+        ))
+    });
+    let runs_etcd = |machine: &SurveyedMachine| {
+        let config = cluster.file.configs.get(&machine.name);
+        config.is_some_and(|rendered| rendered.config.has_etcd_member())
+    };
+    let members = query_any(cluster, &machines, runs_etcd, async |link| {
+        let mut client = link.machine_client();
+        let call = client.etcd_members(EtcdMembersRequest {});
+        Ok(link.await_response("etcd members", call).await?.members)
+    });
+    let (nodes, rollout, members) =
+        Box::pin(futures_util::future::join3(nodes, rollout, members)).await;
+    let has_own_etcd = machines.iter().any(runs_etcd);
+    let mut survey = Survey {
+        machines,
+        nodes,
+        members: if has_own_etcd {
+            members
+        } else {
+            Ok(Vec::new())
+        },
+        rollout: rollout.ok().flatten(),
+        version_in_force,
+    };
+
+    // A machine that is gone is contacted only to make sure that it does not respond.
+    let is_listed = |entry: &&MachineEntry| {
+        survey.node(&entry.name).is_some() || survey.member(&entry.name).is_some()
+    };
+    let (listed, forgotten): (Vec<_>, Vec<_>) = gone.into_iter().partition(is_listed);
+    survey
+        .machines
+        .extend(survey_machines(cluster, listed, false).await);
+    let forgotten = forgotten.into_iter();
+    survey
+        .machines
+        .extend(forgotten.map(|entry| surveyed(entry, Found::NotContacted)));
+    let order: std::collections::HashMap<_, _> = entries
+        .iter()
+        .map(|entry| &entry.name)
+        .zip(0_usize..)
+        .collect();
+    survey
+        .machines
+        .sort_by_key(|machine| order.get(&machine.name).copied());
+    survey
+}
+
+/// Returns the `kubernetesVersion` of the oldest API server, if an upgrade is pending.
+fn version_in_force(control_planes: &[SurveyedMachine]) -> Option<String> {
+    let held = control_planes.iter().filter_map(|machine| {
+        let machine = machine.configured()?;
+        Some((machine.kubernetes_minors?.1, machine.held_version.as_ref()?))
+    });
+    let (minor, written) = held.min()?;
+    // A config may still specify a version from before the last upgrade.
+    let version = written.parse::<KubernetesVersion>();
+    Some(if version.is_ok_and(|version| version.minor() == minor) {
+        written.clone()
+    } else {
+        VersionedComponent::ApiServer.format_version(minor)
+    })
+}
+
+/// Returns the first successful response of the configured machines that `is_candidate` selects.
+async fn query_any<T>(
+    cluster: &ManagedCluster,
+    machines: &[SurveyedMachine],
+    is_candidate: impl Fn(&SurveyedMachine) -> bool,
+    query: impl AsyncFn(&ApiConnection) -> Result<T, Failure>,
+) -> Result<T, String> {
+    let mut reason = "no machine that could report this has a config and responds".to_owned();
+    for target in cluster.configured_targets(machines, is_candidate) {
+        let attempt = async { query(&cluster.connect_configured(&target).await?).await };
+        match Box::pin(attempt).await {
+            Ok(response) => return Ok(response),
+            Err(failure) => reason = failure.message,
+        }
+    }
+    Err(reason)
+}
+
+impl ManagedCluster {
+    /// Returns the addresses of the present, configured machines that `is_candidate` selects.
+    pub(super) fn configured_targets(
+        &self,
+        machines: &[SurveyedMachine],
+        is_candidate: impl Fn(&SurveyedMachine) -> bool,
+    ) -> Vec<Target> {
+        let candidates = machines.iter().filter(|machine| {
+            machine.is_present() && machine.configured().is_some() && is_candidate(machine)
+        });
+        let entries =
+            candidates.filter_map(|machine| self.file.present_machine(&machine.name).ok());
+        entries
+            .filter_map(|(entry, _)| self.target(entry))
+            .collect()
+    }
+
+    /// Whether a machine's node can become Ready without a network add-on that the user installs.
+    pub(super) fn expects_ready(&self, name: &str) -> bool {
+        self.file.configs.get(name).is_some_and(|rendered| {
+            let has_network = !matches!(rendered.config.network_addon(), NetworkAddon::None);
+            has_network && rendered.config.role().is_kubernetes_node()
+        })
+    }
+}
+
+async fn survey_machines(
+    cluster: &ManagedCluster,
+    entries: Vec<&MachineEntry>,
+    upgrade_is_pending: bool,
+) -> Vec<SurveyedMachine> {
+    let pending = entries.into_iter().map(async |entry| {
+        let found = match cluster.target(entry) {
+            Some(target) => Box::pin(identify(cluster, entry, &target, upgrade_is_pending)).await,
+            None => Found::NotContacted,
+        };
+        surveyed(entry, found)
+    });
+    let pending = futures_util::stream::iter(pending);
+    pending
+        .buffer_unordered(CONCURRENT_MACHINES)
+        .collect()
+        .await
+}
+
+fn surveyed(entry: &MachineEntry, found: Found) -> SurveyedMachine {
+    SurveyedMachine {
+        name: entry.name.clone(),
+        role: entry.role,
+        state: entry.state,
+        found,
+    }
+}
+
+async fn identify(
+    cluster: &ManagedCluster,
+    entry: &MachineEntry,
+    target: &Target,
+    upgrade_is_pending: bool,
+) -> Found {
+    let failure = match cluster.session.connect_allow_unconfigured(target).await {
+        Ok(link) if link.awaits_enrolment() => return Found::AwaitingWithBundle,
+        Ok(link) if link.is_configured() => {
+            match Box::pin(observe(cluster, entry, &link, upgrade_is_pending)).await {
+                Ok(machine) => return Found::Configured(Box::new(machine)),
+                Err(failure) => failure,
+            }
+        }
+        Ok(_) => Failure::not_permitted(format!("{target}: the certificate is not a machine's")),
+        Err(failure) => failure,
+    };
+    let reason = cluster.scrub(failure.clone()).message;
+    if failure.kind != FailureKind::NotPermitted {
+        return Found::Unreachable { reason };
+    }
+    // The name is unverified. Enrolment still requires the machine to prove that it knows the code.
+    let link = client::connect_unverified(target, cluster.session.limits).await;
+    match link.ok().and_then(|link| link.peer) {
+        Some(peer) if peer.common_name == CODE_CERTIFICATE_NAME => Found::AwaitingWithCode,
+        _ => Found::Untrusted { reason },
+    }
+}
+
+async fn observe(
+    cluster: &ManagedCluster,
+    entry: &MachineEntry,
+    link: &ApiConnection,
+    upgrade_is_pending: bool,
+) -> Result<ConfiguredMachine, Failure> {
+    let mut client = link.machine_client();
+    let status = link
+        .await_response("status", client.status(StatusRequest {}))
+        .await?;
+    let minors = match link
+        .await_response("versions", client.get_minors(GetMinorsRequest {}))
+        .await
+    {
+        Err(failure) if failure.unimplemented => GetMinorsResponse::default(),
+        minors => minors?,
+    };
+    let minors_of = |etcd: bool| {
+        let parts = minors.parts.iter();
+        let parts =
+            parts.filter(move |part| (part.part == VersionedComponent::Etcd.as_str()) == etcd);
+        parts.filter_map(|part| u16::try_from(part.desired).ok())
+    };
+    let has_joined = if status.node_ready {
+        Some(true)
+    } else {
+        minors.has_joined
+    };
+    let is_bootstrapped = if entry.role.holds_ca_keys() && has_joined != Some(true) {
+        let query = async { Ok(query_bootstrap_state(link).await) };
+        let state = link.with_call_timeout("inspect", query).await?;
+        state.map(|(_, bootstrapped)| bootstrapped)
+    } else {
+        has_joined
+    };
+    let not_applied = status
+        .conditions
+        .iter()
+        .filter(|condition| wait::is_not_applied(condition));
+    let not_applied: Vec<_> = not_applied
+        .map(|condition| {
+            format!(
+                "{} {}: {}",
+                condition.name, condition.object, condition.message
+            )
+        })
+        .map(|text| cluster.file.definition.scrub(text))
+        .collect();
+    let is_ready = status.node_ready || !cluster.expects_ready(&entry.name);
+    let scrub = |text: &String| cluster.file.definition.scrub(text.clone());
+    let mut machine = ConfiguredMachine {
+        generation: status.generation,
+        os_version: status
+            .system
+            .as_ref()
+            .and_then(|system| system.running.parse().ok()),
+        kubernetes_minors: minors_of(false).min().zip(minors_of(false).max()),
+        etcd_minor: minors_of(true).next(),
+        is_bootstrapped,
+        has_joined,
+        is_healthy: status.settled && is_ready && not_applied.is_empty(),
+        not_applied,
+        pending_reboot: status.next_boot.iter().map(scrub).collect(),
+        ..ConfiguredMachine::default()
+    };
+    if entry.state != MachineState::Present {
+        return Ok(machine);
+    }
+    let is_behind = |(lowest, _)| lowest < cluster.file.kubernetes_minor;
+    if machine
+        .kubernetes_minors
+        .map_or(upgrade_is_pending, is_behind)
+    {
+        machine.held_version = compare::stored_kubernetes_version(link).await?;
+    }
+    if cluster.is_selected(&entry.name) {
+        let held = machine.held_version.as_deref();
+        machine.config = compare::compare_config(cluster, entry, link, held).await?;
+    }
+    Ok(machine)
+}

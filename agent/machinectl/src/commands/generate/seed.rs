@@ -1,0 +1,146 @@
+//! The `gen seed` command, which writes a NoCloud seed with a machine's enrolment bundle and its
+//! network settings. The seed holds no config and no CA key.
+
+mod iso;
+
+use std::path::PathBuf;
+
+use machine_config::{Interface, InterfaceSelector, NetworkSettings};
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use crate::args::{GenSeedArgs, OutputFormat};
+use crate::cluster_file::ClusterFile;
+use crate::failure::Failure;
+use crate::files::{self, FilePermissions};
+use crate::{identity, output};
+
+/// The volume label by which a machine recognizes a NoCloud seed.
+const SEED_LABEL: &str = "CIDATA";
+
+pub(super) fn run(args: &GenSeedArgs) -> Result<(), Failure> {
+    let (source, name) = (&args.source, args.name.as_str());
+    let cluster = ClusterFile::read(&source.file, source.secrets.as_deref(), &source.keys())?;
+    let network = cluster.present_machine(name)?.1.config.network();
+    let bundle = identity::issue_enrolment_bundle(&cluster.secrets, name, &[], args.ttl)?;
+    let meta_data = format!("instance-id: {name}\n");
+    let (network_config, left_out) = network_config(network);
+    let network_config = network_config
+        .map(|value| output::to_json_or_yaml(&value, OutputFormat::Yaml))
+        .transpose()?;
+    let mut contents = vec![
+        ("meta-data", meta_data.as_bytes()),
+        ("user-data", bundle.expose().as_bytes()),
+    ];
+    contents.extend(
+        network_config
+            .as_ref()
+            .map(|text| ("network-config", text.as_bytes())),
+    );
+    let image = Zeroizing::new(iso::build_image(SEED_LABEL, contents));
+    let path = args.output.clone();
+    let path = path.unwrap_or_else(|| PathBuf::from(format!("{name}-seed.iso")));
+    files::write_if_absent_or_forced(&path, &image, FilePermissions::Owner, args.force)?;
+    if left_out > 0 {
+        crate::tell!(
+            "warning: the seed leaves out {}: it can hold only physical NICs that are selected by MAC address or exact name",
+            output::pluralize(left_out, "interface")
+        );
+    }
+    let addresses = match network_config {
+        Some(_) => "the config's network settings",
+        None => "no network settings, so the machine uses DHCP until it has its config",
+    };
+    crate::tell!(
+        "wrote {}, with an enrolment bundle for {name} and {addresses}",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Converts the settings to cloud-init's `network-config`, version 1. Also returns the number of
+/// interfaces that the format cannot describe.
+fn network_config(network: &NetworkSettings) -> (Option<Value>, usize) {
+    let nics = network.interfaces.iter().enumerate();
+    let mut entries: Vec<_> = nics
+        .filter_map(|(index, nic)| physical_nic(index, nic))
+        .collect();
+    let left_out = network.interfaces.len() - entries.len();
+    if entries.is_empty() {
+        return (None, left_out);
+    }
+    let (servers, domains) = (&network.nameservers, &network.search_domains);
+    entries.push(json!({ "type": "nameserver", "address": servers, "search": domains }));
+    (Some(json!({ "version": 1, "config": entries })), left_out)
+}
+
+fn physical_nic(index: usize, interface: &Interface) -> Option<Value> {
+    let mut entry = match &interface.selector {
+        _ if interface.virtual_link.is_some() => return None,
+        InterfaceSelector::HardwareAddress(mac) => {
+            json!({ "type": "physical", "name": format!("eth{index}"), "mac_address": mac })
+        }
+        InterfaceSelector::Name(name) if !name.contains(['*', '?']) => {
+            json!({ "type": "physical", "name": name })
+        }
+        InterfaceSelector::Name(_) | InterfaceSelector::Driver(_) => return None,
+    };
+    let addresses = interface.addresses.iter();
+    let mut subnets: Vec<_> = addresses
+        .map(|net| json!({ "type": "static", "address": net.to_string() }))
+        .collect();
+    for (kind, is_on) in [
+        ("dhcp4", interface.dhcp_ipv4),
+        ("dhcp6", interface.dhcp_ipv6),
+    ] {
+        subnets.extend((interface.dhcp && is_on).then(|| json!({ "type": kind })));
+    }
+    let routes = interface.routes.iter().filter(|route| route.table.is_none()).map(|route| {
+        let mut fields = json!({ "destination": route.to.to_string(), "gateway": route.via, "metric": route.metric });
+        fields.as_object_mut().into_iter().for_each(|all| all.retain(|_, value| !value.is_null()));
+        fields
+    });
+    // The routes go last, where all addresses are known.
+    subnets.last_mut()?["routes"] = routes.collect();
+    entry["subnets"] = subnets.into();
+    if let Some(mtu) = interface.mtu {
+        entry["mtu"] = mtu.into();
+    }
+    Some(entry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(network: &str) -> NetworkSettings {
+        let text = format!(
+            "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1, network: {network}}}\n\
+             cluster: {{name: a, id: '01234567', controlPlaneEndpoint: api.example, kubernetesVersion: v1.37}}"
+        );
+        let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
+        bundle.config.network().clone()
+    }
+
+    #[test]
+    fn machine_reads_the_same_network_from_the_seed_as_from_its_config() {
+        let network = settings(
+            "{nameservers: [192.0.2.53], searchDomains: [a.example], interfaces: [\
+             {hardwareAddress: '52:54:00:12:34:56', mtu: 1400, addresses: [192.0.2.21/24, '2001:db8::21/64'], \
+              routes: [{to: 0.0.0.0/0, via: 192.0.2.1, metric: 5}]}, {name: eth1, dhcp: true}]}",
+        );
+        let (Some(value), 0) = network_config(&network) else {
+            panic!("both NICs are physical");
+        };
+        let text = output::to_json_or_yaml(&value, OutputFormat::Yaml).unwrap();
+        let read = machine_config::parse_cloud_init_network_config(text.as_bytes()).unwrap();
+        assert_eq!(read, network, "{text}");
+    }
+
+    #[test]
+    fn interfaces_that_a_seed_cannot_select_are_counted() {
+        let network = settings("{interfaces: [{name: 'en*', dhcp: true}]}");
+        assert_eq!(network_config(&network), (None, 1));
+        assert_eq!(network_config(&settings("{}")), (None, 0));
+    }
+}
