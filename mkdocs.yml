@@ -39,6 +39,7 @@ nav:
   - Get started:
       - operations/tutorial.md
       - operations/concepts.md
+      - operations/cluster-file.md
       - operations/production.md
       - comparison.md
       - operations/coming-from.md
@@ -100,6 +101,7 @@ nav:
           - operations/support.md
   - Reference:
       - config-reference.md
+      - cluster-file-reference.md
       - cli-reference.md
       - api-reference.md
       - operations/stages.md
