@@ -40,6 +40,7 @@ pub struct ClusterDefinition {
     pub rollout: Vec<RolloutOption>,
     /// The machines, in the file's order.
     pub machines: Vec<MachineEntry>,
+    name_place: crate::yaml::SourcePosition,
     patches: Vec<Patch>,
     sources: sources::Sources,
 }
@@ -122,7 +123,8 @@ struct Patch {
     encrypted: bool,
 }
 
-/// Whether the input has a document with the `kind` of a cluster file. The input may be invalid.
+/// Whether the input is meant to be a cluster file, because it has that `kind` or a list of
+/// machines. The input may be invalid.
 #[must_use]
 pub fn is_cluster_file(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
@@ -131,14 +133,12 @@ pub fn is_cluster_file(bytes: &[u8]) -> bool {
         let value = value.split('#').next().unwrap_or_default();
         value.trim().trim_matches(['"', '\'']) == CLUSTER_KIND
     });
-    let is_own = text.contains(crate::document::API_VERSION);
-    let has_kind =
-        |root: &YamlNode| root.get("kind").and_then(YamlNode::text) == Some(CLUSTER_KIND);
-    // A file in flow style, such as JSON, has no such line.
-    is_own
-        && (has_kind_line
-            || (text.contains("machines")
-                && crate::yaml::parse_expanding_aliases(&text, &mut Vec::new())
-                    .iter()
-                    .any(has_kind)))
+    let has_machines = || {
+        let documents = crate::yaml::parse_expanding_aliases(&text, &mut Vec::new());
+        let is_cluster =
+            |root: &YamlNode| root.get("machines").is_some() && root.get("machine").is_none();
+        documents.iter().any(is_cluster)
+    };
+    text.contains(crate::document::API_VERSION)
+        && (has_kind_line || (text.contains("machines") && has_machines()))
 }

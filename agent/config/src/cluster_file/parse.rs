@@ -75,6 +75,7 @@ impl ClusterDefinition {
             release,
             rollout,
             machines,
+            name_place: name.map_or(root.place, |(_, place)| place),
             patches: collector.patches,
             sources: collector.fields.sources,
         })

@@ -199,6 +199,8 @@ impl ClusterDefinition {
             };
             let origin = written.first().and_then(|root| origin(root, merged, place));
             let location = origin.and_then(|place| self.sources.locate(place));
+            let name = self.sources.locate(self.name_place);
+            let location = location.or(name.filter(|_| error.path == "cluster.name"));
             let scrubbed = ValueError {
                 message: self.scrub(error.message),
                 hint: error.hint.map(|hint| self.scrub(hint)),

@@ -114,6 +114,16 @@ fn problem_is_reported_once_at_the_patch_that_caused_it() {
 }
 
 #[test]
+fn invalid_name_is_reported_at_the_name() {
+    let text = format!("{HEADER}{BASIC}").replace("name: home", "name: my home");
+    let problems = render_text(&text, &[]).unwrap_err();
+    assert!(
+        problems.starts_with("cluster.yaml:3:7 cluster.name"),
+        "{problems}"
+    );
+}
+
+#[test]
 fn kubernetes_version_has_no_default() {
     let problems = render(&BASIC.replace(", kubernetesVersion: v1.37", ""), &[]).unwrap_err();
     assert!(problems.contains("cluster.kubernetesVersion: required field is missing"));
