@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::execute::Executor;
-use super::observed::{Found, Survey};
+use super::observed::Survey;
 use super::plan::{self, Action, BlockerKind, Goal, Phase, Plan, Step};
 use super::{ManagedCluster, report, survey};
 use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
@@ -113,8 +113,9 @@ impl Run<'_> {
         loop {
             let survey = survey::survey(&self.cluster).await;
             let plan = plan::plan(&self.goal, &survey);
+            // A machine that is restarting its API may also appear untrusted.
             let unreachable = survey.machines.iter().filter(|machine| {
-                matches!(machine.found, Found::Unreachable { .. })
+                machine.contact_error().is_some()
                     && plan.skipped.contains(&machine.name)
                     && !self.unresponsive.contains(&machine.name)
             });

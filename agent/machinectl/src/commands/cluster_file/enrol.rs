@@ -1,6 +1,7 @@
 //! Gives new machines their first config, and installs those that run from an installer image.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use machine_pki::code::EnrolmentCode;
 
@@ -10,11 +11,14 @@ use super::plan::{Phase, Step};
 use crate::args::{InstallArgs, OutputArgs};
 use crate::cluster_file::target_of;
 use crate::commands::apply::read_enrolment_code;
+use crate::commands::bootstrap::query_bootstrap_state;
 use crate::commands::install;
 use crate::failure::{Failure, FailureKind};
 use crate::target::Target;
-use crate::wait::{self, WaitGoal};
+use crate::wait::ProgressPrinter;
 use crate::{enrol, fleet};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Executor<'_> {
     /// Enrols the machines of one phase. Control planes join a running cluster one at a time, and
@@ -36,10 +40,10 @@ impl Executor<'_> {
         let this = &*self;
         let work = |target: Target| {
             let (step, code) = (step_of(target.label()), codes.get(target.label()));
-            Box::pin(async move {
+            async move {
                 step.inspect(|step| this.announce(step));
-                this.enrol(&target, code).await
-            })
+                Box::pin(this.enrol(&target, code)).await
+            }
         };
         let only_workers = steps.iter().all(|step| step.phase == Phase::EnrolWorkers);
         let outcomes = if self.plan.is_running && !only_workers {
@@ -107,16 +111,40 @@ impl Executor<'_> {
         if self.plan.is_running {
             return self.wait_until_healthy(target, 1).await;
         }
-        if entry.role.holds_ca_keys() {
-            let applied = WaitGoal::Applied(1);
-            wait::until_goal(&cluster.session, target, applied, self.args.timeout).await?;
-        }
-        Ok(())
+        self.wait_until_configured(target).await
+    }
+
+    /// Waits until a machine serves its API with its config and reports its etcd state. Before the
+    /// bootstrap, no machine can become healthy.
+    async fn wait_until_configured(&self, target: &Target) -> Result<(), Failure> {
+        let responds = async {
+            loop {
+                if let Ok(link) = self.cluster.connect_configured(target).await
+                    && query_bootstrap_state(&link).await.is_some()
+                {
+                    return;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let mut progress = ProgressPrinter::new(target.label());
+        let responds = tokio::time::timeout(self.args.timeout, Box::pin(responds));
+        let waited = progress
+            .run_with_still_waiting_messages("the machine to start with its config", responds);
+        waited.await.map_err(|_| {
+            let timeout = crate::time::format_duration(self.args.timeout);
+            Failure::unreachable(format!(
+                "{target}: the machine did not start with its config within {timeout}"
+            ))
+            .with_next_step(
+                "check the machine's console, and that its config gives it this address",
+            )
+        })
     }
 }
 
 /// Returns the options of a plain `machinectl install`, which takes the disk from the config.
-fn install_args(timeout: std::time::Duration) -> InstallArgs {
+fn install_args(timeout: Duration) -> InstallArgs {
     InstallArgs {
         files: Vec::new(),
         secrets: None,

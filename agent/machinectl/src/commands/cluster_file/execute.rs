@@ -96,6 +96,17 @@ impl Executor<'_> {
             Action::Reboot => Box::pin(power::reboot_and_wait(session, &target?)).await,
             Action::Reset => {
                 let target = &target?;
+                // The next survey finds the Node that an interrupted run's reset leaves behind.
+                if let Some(id) = machine
+                    .configured()
+                    .and_then(|found| found.reset_operation.as_ref())
+                {
+                    let (timeout, progress) = (self.args.timeout, &mut ProgressPrinter::new(name));
+                    return Box::pin(wait::until_down_for_reset(
+                        session, target, id, timeout, progress,
+                    ))
+                    .await;
+                }
                 let preflight = async || reset::check_default_reset(session, target).await;
                 let request = Box::pin(retry(name, "reset", preflight)).await?;
                 Box::pin(reset::reset_with_default_timeout(session, target, &request)).await

@@ -68,6 +68,8 @@ pub(super) struct ConfiguredMachine {
     pub(super) pending_reboot: Vec<String>,
     /// The machine's `kubernetesVersion`, if its config keeps that version until after a rollout.
     pub(super) held_version: Option<String>,
+    /// The ID of the reset that is in progress.
+    pub(super) reset_operation: Option<String>,
     pub(super) config: ConfigState,
 }
 

@@ -287,6 +287,10 @@ async fn observe(
         is_healthy: status.settled && is_ready && not_applied.is_empty(),
         not_applied,
         pending_reboot: status.next_boot.iter().map(scrub).collect(),
+        reset_operation: status
+            .order
+            .filter(|order| order.verb == "reset")
+            .map(|order| order.id),
         ..ConfiguredMachine::default()
     };
     if entry.state != MachineState::Present {

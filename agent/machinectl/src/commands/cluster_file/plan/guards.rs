@@ -82,6 +82,8 @@ impl Planner<'_> {
                     self.plan.warnings.push(warning.to_owned());
                 }
             }
+            // The machine that stops the run has been reported already.
+            ClusterState::Unknown if !self.plan.blockers.is_empty() => {}
             ClusterState::Unknown if self.goal.bootstrap || self.goal.selected.is_none() => {
                 let message = "no running cluster was found, and not every machine has reported whether it has been in one";
                 let next = "a bootstrap requires a response from every machine in the file; check the machines listed above";
