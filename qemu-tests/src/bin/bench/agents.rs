@@ -1,6 +1,8 @@
-//! Benchmarks applying a thousand configs with one machinectl command. The agents are simulated:
-//! each has its own address, name and certificate, requires a client certificate, and accepts any
-//! config.
+//! Benchmarks `apply-config` and `diff` on a thousand machines. The agents are simulated: each has
+//! its own address, name and certificate, and requires a client certificate. They accept any config,
+//! and report that it matches their own.
+
+mod simulated;
 
 use std::convert::Infallible;
 use std::io::Read;
@@ -15,7 +17,6 @@ use anyhow::{Context, ensure};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use machined_proto::v1::{ApplyConfigRequest, ApplyConfigResponse};
 use qemu_tests::netns::Net;
 use qemu_tests::{TestDir, gen_config};
 use rustls::crypto::aws_lc_rs;
@@ -27,13 +28,28 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
-use tonic_prost::ProstCodec;
 
 use crate::settings::Settings;
 use crate::table::Table;
 
 const AGENTS: usize = 1000;
 const RUNS: usize = 3;
+
+/// How many of the agents the cluster file lists as control planes.
+const CONTROL_PLANES: usize = 3;
+
+/// The cluster file, up to its list of machines.
+const CLUSTER_FILE: &str = "\
+apiVersion: machined/v1
+kind: Cluster
+name: bench
+secrets: secrets.yaml
+config:
+  cluster: {controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37, networking: {podSubnet: 10.128.0.0/14}}
+groups:
+  worker: {machine: {kubelet: {nodeLabels: {pool: bench}}, sysctls: {vm.max_map_count: 262144}}}
+machines:
+";
 
 /// The port on which the agents listen. Each agent has its own loopback address.
 const PORT: u16 = 50_000;
@@ -45,7 +61,7 @@ struct Cost {
     peak: f64,
 }
 
-/// Runs the same `apply-config` command several times and records its duration and peak memory.
+/// Runs each command several times and records its duration and peak memory.
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (shop, _net) = (TestDir::new("bench-agents")?, Net::new()?);
     let names: Vec<_> = (1..=AGENTS).map(|n| format!("w{n}")).collect();
@@ -63,52 +79,68 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     });
     started.recv().context("the simulated agents stopped")??;
 
-    let mut costs = Vec::new();
-    for time in 1..=RUNS {
-        accepted.store(0, Ordering::Relaxed);
-        let cost = apply(settings, shop.path(), &documents, &names)?;
-        let seen = accepted.load(Ordering::Relaxed);
-        ensure!(
-            seen == AGENTS,
-            "only {seen} of {AGENTS} agents received a config"
-        );
-        eprintln!(
-            "bench: {AGENTS} agents, run {time}: {:.2} s, {:.1} MB",
-            cost.seconds, cost.peak
-        );
-        costs.push(cost);
+    let address = |index: usize| format!("127.1.{}.{}", index / 250, index % 250 + 1);
+    let (mut apply, mut machines) = (vec!["apply-config".to_owned()], String::new());
+    for (index, name) in names.iter().enumerate() {
+        let (address, file) = (address(index), documents.join(format!("{name}.yaml")));
+        apply.extend([
+            format!("--node={name}={address}"),
+            format!("--file={}", file.display()),
+        ]);
+        let role = if index < CONTROL_PLANES {
+            "controlplane"
+        } else {
+            "worker"
+        };
+        machines.push_str(&format!("  {name}: {{role: {role}, address: {address}}}\n"));
     }
-    let column = |of: fn(&Cost) -> f64| costs.iter().map(of).collect::<Vec<_>>();
-    let (seconds, peak) = (column(|cost| cost.seconds), column(|cost| cost.peak));
-    table.check_median("apply-config to 1000 simulated agents", "s", &seconds, 10.0);
-    table.check_median(
-        "apply-config to 1000: peak resident memory",
-        "MB",
-        &peak,
-        200.0,
-    );
+    let cluster_file = documents.join("cluster.yaml");
+    qemu_tests::put(&cluster_file, &format!("{CLUSTER_FILE}{machines}"))?;
+    let diff = format!("--file={}", cluster_file.display());
+    let diff = ["diff", "--exit-code", &diff].map(str::to_owned).to_vec();
+
+    for args in [apply, diff] {
+        let (verb, mut costs) = (&args[0], Vec::new());
+        for time in 1..=RUNS {
+            accepted.store(0, Ordering::Relaxed);
+            let cost = run(settings, shop.path(), &args)?;
+            let seen = accepted.load(Ordering::Relaxed);
+            ensure!(
+                seen == AGENTS,
+                "only {seen} of {AGENTS} agents received a config"
+            );
+            eprintln!(
+                "bench: {verb}, {AGENTS} agents, run {time}: {:.2} s, {:.1} MB",
+                cost.seconds, cost.peak
+            );
+            costs.push(cost);
+        }
+        let column = |of: fn(&Cost) -> f64| costs.iter().map(of).collect::<Vec<_>>();
+        let (seconds, peak) = (column(|cost| cost.seconds), column(|cost| cost.peak));
+        let subject = if verb == "diff" {
+            "diff of"
+        } else {
+            "apply-config to"
+        };
+        table.check_median(
+            &format!("{subject} 1000 simulated agents"),
+            "s",
+            &seconds,
+            10.0,
+        );
+        let row = format!("{subject} 1000: peak resident memory");
+        table.check_median(&row, "MB", &peak, 200.0);
+    }
     shop.done();
     Ok(())
 }
 
-fn apply(
-    settings: &Settings,
-    home: &Path,
-    documents: &Path,
-    names: &[String],
-) -> anyhow::Result<Cost> {
-    let at = names.iter().enumerate();
-    let at = at.map(|(index, name)| format!("{name}=127.1.{}.{}", index / 250, index % 250 + 1));
-    let at: Vec<_> = at.collect();
+fn run(settings: &Settings, home: &Path, args: &[String]) -> anyhow::Result<Cost> {
     let mut command = Command::new("nsenter");
     command
         .arg(&Net::operator_prefix()[1])
         .arg(&settings.machinectl)
-        .args(["apply-config", "-n", &at.join(",")]);
-    for name in names {
-        let path = documents.join(format!("{name}.yaml"));
-        command.arg("-f").arg(path);
-    }
+        .args(args);
     command
         .env("MACHINECTL_CONFIG", home.join("contexts.yaml"))
         .stdin(Stdio::null())
@@ -216,11 +248,8 @@ async fn serve_connection(
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        let agent = SimulatedAgent(Arc::clone(&accepted));
-        async move {
-            let mut grpc = tonic::server::Grpc::new(ProstCodec::default());
-            Ok::<_, Infallible>(grpc.unary(agent, request).await)
-        }
+        let accepted = Arc::clone(&accepted);
+        async move { Ok::<_, Infallible>(simulated::respond(request, &accepted).await) }
     });
     let connection = http2::Builder::new(TokioExecutor::new());
     // It does not matter how the client closes the connection.
@@ -228,25 +257,4 @@ async fn serve_connection(
         .serve_connection(TokioIo::new(stream), service)
         .await;
     Ok(())
-}
-
-/// A simulated agent that treats every call as `ApplyConfig` and accepts the config.
-struct SimulatedAgent(Arc<AtomicUsize>);
-
-impl tonic::server::UnaryService<ApplyConfigRequest> for SimulatedAgent {
-    type Response = ApplyConfigResponse;
-    type Future = std::future::Ready<Result<tonic::Response<Self::Response>, tonic::Status>>;
-
-    fn call(&mut self, request: tonic::Request<ApplyConfigRequest>) -> Self::Future {
-        if request.get_ref().document.is_empty() {
-            let why = tonic::Status::unimplemented("only apply-config is simulated");
-            return std::future::ready(Err(why));
-        }
-        self.0.fetch_add(1, Ordering::Relaxed);
-        std::future::ready(Ok(tonic::Response::new(ApplyConfigResponse {
-            generation: 1,
-            changed: true,
-            ..Default::default()
-        })))
-    }
 }

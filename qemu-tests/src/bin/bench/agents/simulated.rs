@@ -1,0 +1,76 @@
+//! The responses of a simulated agent: a healthy machine whose config matches whatever it is sent.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use hyper::body::Incoming;
+use machined_proto::v1;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+
+use super::AGENTS;
+
+/// Responds to one gRPC call, and counts each received config in `accepted`.
+pub(super) async fn respond(
+    request: hyper::Request<Incoming>,
+    accepted: &AtomicUsize,
+) -> hyper::Response<tonic::body::Body> {
+    // Decodes the request as `$request`, and responds with a fixed message.
+    macro_rules! reply {
+        ($request:ty, $response:expr) => {
+            tonic::server::Grpc::new(ProstCodec::<_, $request>::default())
+                .unary(Fixed($response), request)
+                .await
+        };
+    }
+    let path = request.uri().path().to_owned();
+    match path.rsplit('/').next().unwrap_or_default() {
+        "ApplyConfig" => {
+            accepted.fetch_add(1, Ordering::Relaxed);
+            let response = v1::ApplyConfigResponse {
+                generation: 1,
+                changed: true,
+                comparison: Some(v1::ConfigComparison::default()),
+                ..Default::default()
+            };
+            reply!(v1::ApplyConfigRequest, response)
+        }
+        "Status" => {
+            let response = v1::StatusResponse {
+                generation: 1,
+                settled: true,
+                node_ready: true,
+                ..Default::default()
+            };
+            reply!(v1::StatusRequest, response)
+        }
+        "GetMinors" => reply!(v1::GetMinorsRequest, v1::GetMinorsResponse::default()),
+        "ListGenerations" => reply!(
+            v1::ListGenerationsRequest,
+            v1::ListGenerationsResponse::default()
+        ),
+        "EtcdMembers" => reply!(v1::EtcdMembersRequest, v1::EtcdMembersResponse::default()),
+        "ListNodes" => {
+            let node = |number| v1::KubernetesNode {
+                name: format!("w{number}"),
+                ready: true,
+                runs_machined: true,
+                ..Default::default()
+            };
+            let nodes = (1..=AGENTS).map(node).collect();
+            reply!(v1::ListNodesRequest, v1::ListNodesResponse { nodes })
+        }
+        _ => Status::not_found(format!("{path} is not simulated")).into_http(),
+    }
+}
+
+/// A service that returns the same message for every request.
+struct Fixed<T>(T);
+
+impl<R, T: Clone> tonic::server::UnaryService<R> for Fixed<T> {
+    type Response = T;
+    type Future = std::future::Ready<Result<Response<T>, Status>>;
+
+    fn call(&mut self, _: Request<R>) -> Self::Future {
+        std::future::ready(Ok(Response::new(self.0.clone())))
+    }
+}
