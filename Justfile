@@ -205,7 +205,7 @@ e2e-namespaces filter="": (run-suite "namespaces" filter)
 
 # CA and key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | 90 min
 [private]
-e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namespaces-long" filter)
+e2e-namespaces-long filter="": secrets-tools (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
 # first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 30 min
 [private]
@@ -213,7 +213,7 @@ e2e-booted filter="": test-images (run-suite "stories" filter)
 
 # faults, joining workers, volumes, RAID1, encryption, CA rotation, add-ons, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
 [private]
-e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
+e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) secrets-tools media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
     @.ci/tool docker-registry >/dev/null
     @.ci/setup storage
 
@@ -254,7 +254,7 @@ e2e-minors *minors="1.36 1.35":
 
 # rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, in namespaces and on one machine | root, QEMU | 1.5 h
 [private]
-e2e-crossing: && (run-suite-from-1-35 "stories-crossing")
+e2e-crossing: secrets-tools && (run-suite-from-1-35 "stories-crossing")
     OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just run-suite namespaces-minors
 
 # the same on four booted machines, under requests; has never run to its end | QEMU, 18 GB of RAM | over 3 h

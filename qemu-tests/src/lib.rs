@@ -15,6 +15,7 @@ mod pods;
 mod qmp;
 mod registry;
 mod releases;
+mod repository;
 mod requests;
 mod seed;
 mod serial;
@@ -42,6 +43,7 @@ pub use lone::{
 pub use pods::{pods_ready, until_kubectl_prints};
 pub use registry::{PushedImage, Registry, peer_script};
 pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, release, upgrade};
+pub use repository::{Repository, SecretsFormat};
 pub use requests::ApiRequests;
 pub use seed::{add_static_address, create_seed_disk, create_seed_iso};
 pub use server::{Server, empty_disk};

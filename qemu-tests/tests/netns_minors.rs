@@ -311,3 +311,43 @@ fn minor_upgrade_reports_removed_apis_and_rolls_back_a_failing_api_server() -> a
     cluster.done();
     Ok(())
 }
+
+#[test]
+fn one_edit_of_the_cluster_file_takes_a_release_with_a_minor_version() -> anyhow::Result<()> {
+    let all = ["cp1", "w1"];
+    let mut cluster = Cluster::with_workers("netns-minors-file", DOUBLE, &all[..1], &all[1..])?;
+    cluster.with_slots(&all)?;
+    let release = cluster.with_old_minors(&all)?;
+    for name in all {
+        cluster.set_bundled_versions(name, "1.0.0", "v1.36.0", "v3.7.0")?;
+        cluster.edit_config(name, "kubernetesVersion: v1.35", "kubernetesVersion: v1.36")?;
+    }
+    let repo = cluster.repository_from_configs()?;
+    cluster.power_on(&all)?;
+    repo.expect("apply --bootstrap --yes", 0, 400)?;
+
+    repo.edit("kubernetesVersion: v1.36", "kubernetesVersion: v1.37")?;
+    repo.edit(
+        "\nconfig:\n",
+        &format!("\nrelease: {{version: 1.1.0, file: '{release}'}}\nconfig:\n"),
+    )?;
+    let output = repo.run_while("apply --yes", 1200, |_| {
+        cluster.complete_pending_reboots().map(|()| true)
+    })?;
+    ensure!(output.code == 0, "apply exited with {}", output.code);
+    let diff = repo.diff()?;
+    ensure!(diff["differs"] == false, "{diff}");
+    // Each config has changed once, after the rollout.
+    for machine in diff["machines"]
+        .as_array()
+        .context("diff lists no machines")?
+    {
+        let state = format!(
+            "{} {} {}",
+            machine["version"], machine["kubernetes"], machine["generation"]
+        );
+        ensure!(state == r#""1.1.0" "v1.37" 2"#, "{machine}");
+    }
+    cluster.done();
+    Ok(())
+}

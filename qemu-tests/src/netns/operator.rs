@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::cluster::Cluster;
 use crate::command::{CommandOutput, run, run_quietly};
 use crate::deadline::Deadline;
+use crate::{Repository, SecretsFormat};
 
 /// The limits of the pause between two checks of a condition.
 const MIN_POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -87,6 +88,30 @@ impl Cluster {
             &env,
             deadline,
         )
+    }
+
+    /// Creates a repository with the cluster's encrypted secrets, and without a cluster file.
+    pub fn repository(&self, format: SecretsFormat) -> anyhow::Result<Repository> {
+        let secrets = self.documents.join("secrets.yaml");
+        Repository::new(
+            self.home(),
+            &super::Net::operator_prefix(),
+            &secrets,
+            format,
+        )
+    }
+
+    /// Creates a repository with age secrets and the cluster file that `gen cluster` derives from
+    /// the machines' configs.
+    pub fn repository_from_configs(&self) -> anyhow::Result<Repository> {
+        let repository = self.repository(SecretsFormat::Age)?;
+        let from = format!("--from={}", self.documents.display());
+        let output = format!("--output={}", repository.path("cluster.yaml").display());
+        self.machinectl(
+            &["gen", "cluster", &from, "--secrets=secrets.age", &output],
+            60,
+        )?;
+        Ok(repository)
     }
 
     /// Runs stock kubectl in the operator's network namespace, as administrator, against the

@@ -1,0 +1,352 @@
+//! Tests `machinectl diff` and `machinectl apply` through a cluster's life, with the real `sops`
+//! and `age`. The A/B slots and the disk wipe are mocked.
+
+use anyhow::{Context, ensure};
+use qemu_tests::netns::Cluster;
+use qemu_tests::{Repository, SecretsFormat, put};
+use serde_json::{Value, json};
+
+const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+
+const CLUSTER_FILE: &str = "\
+apiVersion: machined/v1
+kind: Cluster
+name: demo
+secrets: secrets.sops.yaml
+config:
+  machine: {nodeAddress: {subnets: [192.0.2.0/24]}}
+  cluster: {controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: VERSION}
+groups:
+  controlplane:
+    cluster: {apiServer: {extraArgs: {event-ttl: 1h}}}
+machines:
+  cp1: {role: controlplane, address: 192.0.2.11}
+  cp2: {role: controlplane, address: 192.0.2.12}
+  cp3: {role: controlplane, address: 192.0.2.13}
+  w1: {role: worker, address: 192.0.2.15}
+";
+
+const W2: &str = "  w2: {role: worker, address: 192.0.2.16}\n";
+
+/// Bootstraps three control planes and a worker with one command. cp4 and w2 stay powered off.
+fn bootstrapped(test_name: &str) -> anyhow::Result<(Cluster, Repository)> {
+    let control_planes = ["cp1", "cp2", "cp3", "cp4"];
+    let mut cluster = Cluster::with_workers(test_name, DOUBLE, &control_planes, &["w1", "w2"])?;
+    let repo = cluster.repository(SecretsFormat::Sops)?;
+    let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
+    put(&repo.path("cluster.yaml"), &text)?;
+    cluster.power_on(&["cp1", "cp2", "cp3", "w1"])?;
+    contains(
+        &repo.expect("apply --yes", 3, 120)?,
+        "has not been bootstrapped",
+    )?;
+    contains(
+        &repo.expect("apply --bootstrap", 2, 120)?,
+        "needs confirmation",
+    )?;
+    ensure!(
+        generations(&repo)? == json!([null, null, null, null]),
+        "a refused apply enrolled machines"
+    );
+    repo.expect("apply --bootstrap --yes", 0, 600)?;
+    cluster.fetch_kubeconfig("cp1")?;
+    ensure_ready(&mut cluster, "cp1 cp2 cp3 w1")?;
+    Ok((cluster, repo))
+}
+
+fn contains(text: &str, expected: &str) -> anyhow::Result<()> {
+    ensure!(text.contains(expected), "expected {expected:?} in:\n{text}");
+    Ok(())
+}
+
+/// Returns one field of every machine in the output of `diff`.
+fn column(diff: &Value, field: &str) -> Value {
+    let machines = diff["machines"].as_array().into_iter().flatten();
+    machines.map(|machine| machine[field].clone()).collect()
+}
+
+fn generations(repo: &Repository) -> anyhow::Result<Value> {
+    Ok(column(&repo.diff()?, "generation"))
+}
+
+/// Checks with kubectl that exactly these Nodes exist, and that they are Ready.
+fn ensure_ready(cluster: &mut Cluster, names: &str) -> anyhow::Result<()> {
+    let all = cluster.until_kubectl("get nodes -o jsonpath={.items[*].metadata.name}")?;
+    let ready = cluster.until_kubectl(
+        "get nodes -o jsonpath={.items[*].status.conditions[?(@.type==\"Ready\")].status}",
+    )?;
+    ensure!(
+        all == names && ready == vec!["True"; names.split(' ').count()].join(" "),
+        "the nodes are {all}, and their Ready conditions are {ready}"
+    );
+    Ok(())
+}
+
+fn read_on(cluster: &mut Cluster, name: &str, path: &str) -> anyhow::Result<String> {
+    std::fs::read_to_string(cluster.node(name)?.path(path)?)
+        .with_context(|| format!("{name}: {path}"))
+}
+
+/// Gives a machine an empty disk, with which it waits for a config again.
+fn replace_disk(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
+    cluster.cut_power(name)?;
+    cluster.node(name)?.wipe_disk()?;
+    cluster.power_on(&[name])?;
+    cluster
+        .node(name)?
+        .console("machined: maintenance", 60)
+        .map(drop)
+}
+
+#[test]
+fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyhow::Result<()> {
+    const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+    let (mut cluster, mut repo) = bootstrapped("netns-cluster-file-edits")?;
+    contains(
+        &repo.expect("apply --bootstrap --yes", 0, 120)?,
+        "No changes",
+    )?;
+    repo.expect("diff --exit-code", 0, 60)?;
+    ensure!(generations(&repo)? == json!([1, 1, 1, 1]));
+
+    repo.edit("event-ttl: 1h", "event-ttl: 2h")?;
+    let shown = repo.expect("diff --exit-code", 6, 60)?;
+    contains(
+        &shown,
+        "cp1, cp2, cp3:\n  ~ cluster.apiServer.extraArgs.event-ttl: \"1h\" -> \"2h\"",
+    )?;
+    repo.expect("apply --yes", 0, 900)?;
+    ensure!(generations(&repo)? == json!([2, 2, 2, 1]));
+    contains(&read_on(&mut cluster, "cp3", API_SERVER)?, "--event-ttl=2h")?;
+
+    for password in ["first-registry-password", "second-registry-password"] {
+        repo.set_registry_password(password)?;
+        ensure!(column(&repo.diff()?, "secretsChange") == json!([true, true, true, true]));
+        repo.expect("apply --yes", 0, 600)?;
+    }
+    let stored = read_on(
+        &mut cluster,
+        "w1",
+        "/var/lib/machined/ledger/0000000003.generation",
+    )?;
+    ensure!(
+        stored.contains("second-registry-password"),
+        "w1 lacks the new password"
+    );
+
+    let by_hand = cluster.machinectl(&["config", "get", "-n", "w1"], 60)?;
+    let by_hand = by_hand.replacen(
+        "\nmachine:\n",
+        "\nmachine:\n  kubelet: {nodeLabels: {by: hand}}\n",
+        1,
+    );
+    let file = cluster.home().join("by-hand.yaml");
+    put(&file, &by_hand)?;
+    cluster.machinectl(
+        &[
+            "apply-config",
+            "-n",
+            "w1",
+            "-f",
+            &file.display().to_string(),
+        ],
+        60,
+    )?;
+    let shown = repo.expect("diff --exit-code", 6, 60)?;
+    contains(&shown, "applied generation 4 without the cluster file")?;
+    contains(&shown, "- machine.kubelet.nodeLabels.by: \"hand\"")?;
+    repo.expect("apply --yes", 0, 300)?;
+    repo.expect("diff --exit-code", 0, 60)?;
+
+    // kube-apiserver exits with this value. A second run must not carry it to cp2 either.
+    repo.edit("event-ttl: 2h", "event-ttl: 2h, livez-grace-period: -1s")?;
+    for _ in 0..2 {
+        contains(
+            &repo.expect("apply --yes --timeout 5m", 1, 900)?,
+            "settings-refused",
+        )?;
+        ensure!(generations(&repo)? == json!([5, 4, 4, 5]));
+    }
+    repo.edit(", livez-grace-period: -1s", "")?;
+    repo.expect("apply --yes", 0, 600)?;
+    ensure!(generations(&repo)? == json!([6, 4, 4, 5]));
+    repo.ensure_no_secret_leaked()?;
+    cluster.done();
+    Ok(())
+}
+
+#[test]
+fn machines_are_added_replaced_and_removed_only_as_the_file_and_flags_allow() -> anyhow::Result<()>
+{
+    let (mut cluster, repo) = bootstrapped("netns-cluster-file-machines")?;
+    repo.edit("machines:\n", &format!("machines:\n{W2}"))?;
+    contains(
+        &repo.expect("apply --yes --wait-for-machines 1s", 4, 120)?,
+        "skipped 1 machine",
+    )?;
+    // Without a bundle, w2 shows an enrolment code on its console.
+    std::fs::remove_file(cluster.home().join("w2/credentials/machined.enrolment"))?;
+    std::os::unix::fs::symlink(
+        cluster.home().join("w2/console.log"),
+        repo.path("../w2.log"),
+    )?;
+    cluster.power_on(&["w2"])?;
+    repo.expect("apply --yes --consoles ..", 0, 300)?;
+    ensure_ready(&mut cluster, "cp1 cp2 cp3 w1 w2")?;
+
+    repo.edit(W2, "")?;
+    contains(&repo.expect("apply --yes", 0, 120)?, "left unchanged: w2")?;
+    ensure_ready(&mut cluster, "cp1 cp2 cp3 w1 w2")?;
+    repo.edit(
+        "machines:\n",
+        &format!("machines:\n{}", W2.replace('}', ", state: removed}")),
+    )?;
+    repo.expect("apply --yes", 0, 300)?;
+    cluster.wait_until_down_for_reboot("w2", 60)?;
+    ensure_ready(&mut cluster, "cp1 cp2 cp3 w1")?;
+
+    // A machine with w1's bundle and address gets nothing until the operator vouches for it.
+    replace_disk(&mut cluster, "w1")?;
+    contains(&repo.expect("apply --yes", 3, 120)?, "--replace w1")?;
+    ensure!(column(&repo.diff()?, "status")[4] == "awaiting-enrolment");
+    repo.expect("apply --yes --replace w1", 0, 300)?;
+
+    cluster.cut_power("cp3")?;
+    contains(
+        &repo.expect("apply --yes --wait-for-machines 1s", 4, 120)?,
+        "nothing was changed",
+    )?;
+    cluster.power_on(&["cp4"])?;
+    repo.edit(
+        "address: 192.0.2.13}",
+        "address: 192.0.2.13, state: gone}\n  cp4: {role: controlplane, address: 192.0.2.14}",
+    )?;
+    repo.expect("apply --yes", 0, 900)?;
+    cluster.until_voters(&["cp1", "cp2", "cp4"], 20)?;
+    ensure_ready(&mut cluster, "cp1 cp2 cp4 w1")?;
+    repo.expect("diff --exit-code", 0, 60)?;
+
+    // All control planes lose their disks. Only the worker shows that there has been a cluster.
+    repo.edit(
+        "  cp3: {role: controlplane, address: 192.0.2.13, state: gone}\n",
+        "",
+    )?;
+    repo.edit(&W2.replace('}', ", state: removed}"), "")?;
+    for name in ["cp1", "cp2", "cp4"] {
+        cluster.cut_power(name)?;
+    }
+    for name in ["cp1", "cp2", "cp4"] {
+        replace_disk(&mut cluster, name)?;
+    }
+    for flags in ["", " --replace cp1,cp2,cp4"] {
+        let refusal = repo.expect(&format!("apply --bootstrap --yes{flags}"), 3, 120)?;
+        contains(&refusal, "a second, empty cluster")?;
+    }
+    ensure!(generations(&repo)? == json!([null, null, null, 2]));
+    repo.ensure_no_secret_leaked()?;
+    cluster.done();
+    Ok(())
+}
+
+/// Starts `apply` once for each marker and kills it when it prints that marker. Then runs the same
+/// command to its end.
+fn apply_with_kills(
+    cluster: &mut Cluster,
+    repo: &Repository,
+    markers: &[&str],
+    completes_reboots: bool,
+) -> anyhow::Result<()> {
+    for marker in markers.iter().map(Some).chain([None]) {
+        let output = repo.run_while(
+            "apply --bootstrap --yes --wait-for-machines 2m",
+            900,
+            |stderr| {
+                if completes_reboots {
+                    cluster.complete_pending_reboots()?;
+                }
+                Ok(marker.is_none_or(|marker| !stderr.contains(marker)))
+            },
+        )?;
+        let expected = if marker.is_some() { -1 } else { 0 };
+        ensure!(
+            output.code == expected,
+            "at {marker:?}, apply exited with {}",
+            output.code
+        );
+    }
+    repo.expect("diff --exit-code", 0, 60).map(drop)
+}
+
+#[test]
+fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
+    let all = ["cp1", "w1", "w2"];
+    let mut cluster =
+        Cluster::with_workers("netns-cluster-file-kills", DOUBLE, &all[..1], &all[1..])?;
+    cluster.with_slots(&all)?;
+    let repo = cluster.repository_from_configs()?;
+    cluster.power_on(&all)?;
+    let markers = ["==> cp1: enrol", "==> cp1: bootstrap", "==> w2: enrol"];
+    apply_with_kills(&mut cluster, &repo, &markers, false)?;
+    cluster.fetch_kubeconfig("cp1")?;
+    ensure_ready(&mut cluster, "cp1 w1 w2")?;
+
+    repo.edit(
+        "\n  machine:\n",
+        "\n  machine:\n    kubelet: {nodeLabels: {edited: once}}\n",
+    )?;
+    apply_with_kills(
+        &mut cluster,
+        &repo,
+        &["==> cp1: update", "==> w1: update"],
+        false,
+    )?;
+    ensure!(generations(&repo)? == json!([2, 2, 2]));
+
+    let release = format!(
+        "release: {{version: 1.1.0, file: '{}'}}",
+        cluster.release("1.1.0", "owner")?
+    );
+    repo.edit(
+        "\nconfig:\n",
+        &format!("\n{release}\nrollout: {{maxUnavailable: 2}}\nconfig:\n"),
+    )?;
+    apply_with_kills(
+        &mut cluster,
+        &repo,
+        &["rollout started", "w1: upgrading"],
+        true,
+    )?;
+    ensure!(column(&repo.diff()?, "version") == json!(["1.1.0", "1.1.0", "1.1.0"]));
+
+    cluster.cut_power("w1")?;
+    repo.edit("  w1:\n", "  w1:\n    state: gone\n")?;
+    repo.edit("  w2:\n", "  w2:\n    state: removed\n")?;
+    apply_with_kills(
+        &mut cluster,
+        &repo,
+        &["==> w1: delete", "w2: operation"],
+        false,
+    )?;
+    cluster.wait_until_down_for_reboot("w2", 60)?;
+    ensure_ready(&mut cluster, "cp1")?;
+    repo.ensure_no_secret_leaked()?;
+    cluster.done();
+    Ok(())
+}
+
+#[test]
+fn dedicated_etcd_is_bootstrapped_by_the_same_apply() -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::with_dedicated_etcd("netns-cluster-file-etcd", DOUBLE, &["e1"], &["cp1"])?;
+    let repo = cluster.repository_from_configs()?;
+    cluster.power_on(&["e1", "cp1"])?;
+    repo.expect("apply --bootstrap --yes", 0, 400)?;
+    cluster.fetch_kubeconfig("cp1")?;
+    ensure_ready(&mut cluster, "cp1")?;
+    contains(
+        &repo.expect("apply --bootstrap --yes", 0, 60)?,
+        "No changes",
+    )?;
+    cluster.done();
+    Ok(())
+}
