@@ -171,9 +171,14 @@ impl Node {
             | Action::DefragmentEtcd { .. }
             | Action::ForfeitLeadership { .. }
             | Action::RemoveMember { .. } => self.execute_etcd_cluster_action(entry, action).await,
+            Action::PlaceEtcd { .. } => {
+                // The restored data has the built-in objects of its time, such as `cluster-info`
+                // with a retired CA, so they must be applied again.
+                files::remove_per_boot_note(&per_boot_note_path("applied"))?;
+                self.execute_etcd_action(entry, action).await
+            }
             Action::LeaveEtcd { .. }
             | Action::RestoreEtcd { .. }
-            | Action::PlaceEtcd { .. }
             | Action::SetEtcdAside { .. }
             | Action::FinishEtcdOrder { .. } => self.execute_etcd_action(entry, action).await,
             Action::ReleaseVirtualIp {
