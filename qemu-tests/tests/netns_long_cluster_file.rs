@@ -350,3 +350,33 @@ fn dedicated_etcd_is_bootstrapped_by_the_same_apply() -> anyhow::Result<()> {
     cluster.done();
     Ok(())
 }
+
+#[test]
+fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_workers("netns-cluster-file-ca", DOUBLE, &["cp1"], &["w1"])?;
+    let repo = cluster.repository(SecretsFormat::Sops)?;
+    let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
+    put(&repo.path("cluster.yaml"), &text)?;
+    repo.edit("  cp2: {role: controlplane, address: 192.0.2.12}\n", "")?;
+    repo.edit("  cp3: {role: controlplane, address: 192.0.2.13}\n", "")?;
+    repo.edit("192.0.2.15", "192.0.2.12")?;
+    cluster.power_on(&["cp1", "w1"])?;
+    repo.expect("apply --bootstrap --yes", 0, 600)?;
+    std::fs::copy(repo.path("secrets.sops.yaml"), repo.path("old.sops.yaml"))?;
+
+    repo.expect("rotate start --only machine-api --wait", 0, 900)?;
+    let next = std::fs::read_to_string(repo.path("secrets.next.sops.yaml"))?;
+    ensure!(next.contains("ENC[") && !next.contains("PRIVATE KEY"));
+    let shown = repo.expect("diff --exit-code", 0, 60)?;
+    contains(&shown, "a key rotation is in progress")?;
+
+    repo.expect("rotate finish --wait", 0, 900)?;
+    ensure!(!repo.path("secrets.next.sops.yaml").exists());
+    repo.expect("apply --yes", 0, 300)?;
+    repo.expect("diff --exit-code", 0, 60)?;
+    let old = repo.expect("diff --secrets old.sops.yaml", 4, 120)?;
+    contains(&old, "skipped 2 machines")?;
+    repo.ensure_no_secret_leaked()?;
+    cluster.done();
+    Ok(())
+}

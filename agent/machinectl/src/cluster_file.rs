@@ -168,8 +168,7 @@ impl ClusterFile {
 
     /// Returns the names and addresses of the machines that are present.
     pub fn context_nodes(&self) -> Vec<ContextNode> {
-        let targets = self.definition.present_machines().filter_map(target_of);
-        targets.map(|target| target.to_context_node()).collect()
+        context_nodes_of(&self.definition)
     }
 
     /// Returns warnings about settings that are valid but probably unintended, each once.
@@ -213,11 +212,16 @@ impl ClusterFile {
     }
 }
 
-/// Returns the path of the secrets file that a cluster file names, without reading the secrets.
-pub fn find_secrets_path(path: &Path, keys: &SecretsKeyArgs) -> Result<PathBuf, Failure> {
+/// Parses a cluster file, without reading its secrets or rendering its configs.
+pub fn read_definition(path: &Path, keys: &SecretsKeyArgs) -> Result<ClusterDefinition, Failure> {
     let definition = ClusterDefinition::parse(path, &read_bytes(path)?, &DiskReader(keys));
-    let definition = definition.map_err(|problems| invalid_file(path, problems).failure)?;
-    secrets_path(path, &definition)
+    definition.map_err(|problems| invalid_file(path, problems).failure)
+}
+
+/// Returns the names and addresses of the machines that are present.
+pub fn context_nodes_of(definition: &ClusterDefinition) -> Vec<ContextNode> {
+    let targets = definition.present_machines().filter_map(target_of);
+    targets.map(|target| target.to_context_node()).collect()
 }
 
 /// Returns the cluster file in a directory, if the directory has one with the usual name.
@@ -254,7 +258,8 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, Failure> {
     })
 }
 
-fn secrets_path(path: &Path, definition: &ClusterDefinition) -> Result<PathBuf, Failure> {
+/// Returns the path of the secrets file that the cluster file at `path` names.
+pub fn secrets_path(path: &Path, definition: &ClusterDefinition) -> Result<PathBuf, Failure> {
     definition.secrets.clone().ok_or_else(|| {
         Failure::usage(format!("{} names no secrets file", path.display()))
             .with_next_step("add secrets: FILE to the cluster file, or pass --secrets FILE")

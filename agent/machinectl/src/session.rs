@@ -91,6 +91,14 @@ impl Session {
         }
     }
 
+    /// Creates a session for a context that exists only in memory, with the command line's options.
+    pub fn with_temporary_context(common: &GlobalArgs, context: Context) -> Self {
+        Self {
+            node_args: common.node.clone(),
+            ..Self::from_context(context, timeouts_from_args(common))
+        }
+    }
+
     /// Returns the machines selected with `-n`, or all of the context's machines if there is no
     /// `-n`.
     pub fn targets(&self) -> Result<Vec<Target>, Failure> {

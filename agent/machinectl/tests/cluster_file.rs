@@ -277,6 +277,19 @@ fn encryption_key_is_rotated_inside_the_encrypted_file_or_a_stream() {
 }
 
 #[test]
+fn recovery_secret_is_rotated_inside_the_encrypted_file() {
+    let repo = Repository::new();
+    let key = |file| repo.run(&format!("recovery-key cp1 --secrets {file}"), 0).0;
+    let before = key("secrets.age");
+    repo.run("rotate recovery-key", 0);
+    assert_ne!(key("secrets.age"), before);
+    assert_eq!(key("secrets.age.old1"), before);
+    let mut rotated = machine_config::parse_secrets_file(&repo.decrypt("secrets.age")).unwrap();
+    rotated.disk_recovery = repo.secrets.disk_recovery.clone();
+    assert!(rotated == repo.secrets, "another secret has changed");
+}
+
+#[test]
 fn seed_has_the_label_and_a_bundle_but_no_ca_key() {
     let repo = Repository::new();
     repo.run("gen seed w1", 0);

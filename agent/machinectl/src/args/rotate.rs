@@ -41,20 +41,23 @@ pub enum RotateCommand {
     /// The command changes the directory's secrets and configs, and keeps the previous secrets as secrets.yaml.oldN. Each machine replaces
     /// its key when you apply its config.
     RecoveryKey {
-        /// Directory with the cluster's secrets.yaml and machine configs.
+        /// Directory with the cluster's cluster.yaml, or with its secrets.yaml and machine configs.
         #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
         folder: PathBuf,
+        /// The keys for the encrypted secrets file of a cluster.yaml.
+        #[command(flatten)]
+        keys: SecretsKeyArgs,
     },
 }
 
 /// The files that a rotation of CAs and keys reads and writes.
 #[derive(Debug, Args)]
 pub struct RotationFileArgs {
-    /// Directory with the cluster's secrets.yaml and machine configs. Private keys are sent only to the machines that these configs
-    /// describe as control planes or etcd machines, or that you name with -n.
+    /// Directory with the cluster's cluster.yaml, or with its secrets.yaml and machine configs. Private keys are sent only to the machines
+    /// that these files describe as control planes or etcd machines, or that you name with -n.
     #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
-    /// Cluster secrets file, which may be encrypted with SOPS or age. Use `-` for stdin. [default: DIR/secrets.yaml]
+    /// Cluster secrets file, which may be encrypted with SOPS or age. Use `-` for stdin. [default: the file that cluster.yaml names, or DIR/secrets.yaml]
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
     /// File for the new keys, encrypted like the secrets file. Required with `--secrets -`. [default: the secrets file's name with .next]

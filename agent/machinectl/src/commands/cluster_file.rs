@@ -109,11 +109,20 @@ impl ManagedCluster {
         let nodes = nodes.map(|target| target.to_context_node()).collect();
         let name = &file.definition.name;
         let context = identity::new_context_with_client_cert(name, nodes, &file.secrets, &client)?;
+        let mut warnings = file.warnings();
+        let secrets_path = source.secrets.as_ref().or(file.definition.secrets.as_ref());
+        let next_secrets = secrets_path.map(|path| super::rotate_keys::next_secrets_path(path));
+        if let Some(path) = next_secrets.filter(|path| path.exists()) {
+            warnings.push(format!(
+                "a key rotation is in progress ({} exists), and a new machine gets the old keys; after adding a machine, run machinectl rotate start again",
+                path.display()
+            ));
+        }
         Ok(Self {
             session: Session::from_context(context, session::timeouts_from_args(common)),
             selected: (!selected.is_empty()).then_some(selected),
             old_addresses,
-            warnings: file.warnings(),
+            warnings,
             file,
         })
     }

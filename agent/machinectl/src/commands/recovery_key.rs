@@ -13,10 +13,11 @@ use machine_pki::{Secret, random_encryption_key};
 
 use super::generate::checks;
 use crate::args::RecoveryKeyArgs;
-use crate::command;
 use crate::documents::{self, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
+use crate::{cluster_file, command};
 
 /// Prints a machine's recovery key on standard output, and its ID on standard error.
 pub(super) fn print_recovery_key(args: &RecoveryKeyArgs) -> Result<(), Failure> {
@@ -53,6 +54,41 @@ fn machine_fields(key: MachineRecoveryKey) -> DiskRecoverySecrets {
     }
 }
 
+fn cluster_fields(secret: Secret) -> DiskRecoverySecrets {
+    DiskRecoverySecrets {
+        cluster_secret: Some(secret),
+        machine_key: None,
+    }
+}
+
+fn generate_recovery_secret() -> Result<Secret, Failure> {
+    random_encryption_key()
+        .map_err(|error| Failure::failed(format!("cannot generate a new recovery secret: {error}")))
+}
+
+/// Gives the secrets of a cluster file a new recovery secret, from which `apply` derives the keys.
+pub(super) fn rotate_secret_of_cluster_file(
+    path: &Path,
+    keys: &SecretsKeyArgs,
+) -> Result<(), Failure> {
+    let definition = cluster_file::read_definition(path, keys)?;
+    let file = SecretsFile::read(&cluster_file::secrets_path(path, &definition)?, keys)?;
+    let fields = cluster_fields(generate_recovery_secret()?);
+    let text = text_with_fields(&file.path, &file.text, fields)?;
+    let stored = zeroize::Zeroizing::new(file.encode_like(&text, keys)?);
+    files::back_up_if_changed(&file.path, &stored)?;
+    files::write_atomically(&file.path, &stored, FilePermissions::Owner)?;
+    crate::tell!(
+        "wrote {}; keep the previous file, because a machine has its previous key until its config is applied",
+        file.path.display()
+    );
+    crate::tell!(
+        "next: {}",
+        command!("machinectl apply -f {}", path.display())
+    );
+    Ok(())
+}
+
 /// Gives the cluster in `folder` a new recovery secret, and its encrypted machines new keys.
 pub(super) fn rotate_recovery_keys(folder: &Path) -> Result<(), Failure> {
     let secrets_path = folder.join("secrets.yaml");
@@ -75,15 +111,9 @@ pub(super) fn rotate_recovery_keys(folder: &Path) -> Result<(), Failure> {
     // was interrupted.
     let mut edits = edit_outdated_configs(&machines, &cluster_recovery_secret(&secrets)?)?;
     if edits.is_empty() {
-        let secret = random_encryption_key().map_err(|error| {
-            Failure::failed(format!("cannot generate a new recovery secret: {error}"))
-        })?;
+        let secret = generate_recovery_secret()?;
         edits = edit_outdated_configs(&machines, &secret)?;
-        let fields = DiskRecoverySecrets {
-            cluster_secret: Some(secret),
-            machine_key: None,
-        };
-        let text = text_with_fields(&secrets_path, fields)?;
+        let text = read_with_fields(&secrets_path, cluster_fields(secret))?;
         files::back_up_if_changed(&secrets_path, text.expose().as_bytes())?;
         edits.insert(0, (&secrets_path, text));
     } else {
@@ -153,17 +183,24 @@ fn edit_outdated_configs<'a>(
     for (path, bundle) in machines {
         let key = MachineRecoveryKey::derive(secret, bundle.config.hostname().as_str());
         if bundle.disk_recovery_key().is_some_and(|own| *own != key) {
-            edits.push((path.as_path(), text_with_fields(path, machine_fields(key))?));
+            edits.push((path.as_path(), read_with_fields(path, machine_fields(key))?));
         }
     }
     Ok(edits)
 }
 
-/// Returns the file's text with the recovery fields replaced, after checking that nothing else changed.
-fn text_with_fields(path: &Path, fields: DiskRecoverySecrets) -> Result<Secret, Failure> {
-    let old = Secret::new(files::read_text(path)?);
-    let new = replace_disk_recovery_in_yaml(&old, &fields);
-    if differs_only_by_secrets_change(&old, &new, |secrets| secrets.disk_recovery = fields) {
+fn read_with_fields(path: &Path, fields: DiskRecoverySecrets) -> Result<Secret, Failure> {
+    text_with_fields(path, &Secret::new(files::read_text(path)?), fields)
+}
+
+/// Returns a file's text with the recovery fields replaced, after checking that nothing else changed.
+fn text_with_fields(
+    path: &Path,
+    old: &Secret,
+    fields: DiskRecoverySecrets,
+) -> Result<Secret, Failure> {
+    let new = replace_disk_recovery_in_yaml(old, &fields);
+    if differs_only_by_secrets_change(old, &new, |secrets| secrets.disk_recovery = fields) {
         return Ok(new);
     }
     let message = format!(

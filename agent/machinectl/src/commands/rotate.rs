@@ -30,7 +30,10 @@ pub(super) async fn run(common: &GlobalArgs, command: &RotateCommand) -> Result<
         RotateCommand::Finish(args) => Box::pin(super::rotate_keys::finish(common, args)).await,
         RotateCommand::Advance(args) => Box::pin(super::rotate_keys::advance(common, args)).await,
         RotateCommand::EncryptionKey(args) => rotate_encryption_key(args),
-        RotateCommand::RecoveryKey { folder } => super::recovery_key::rotate_recovery_keys(folder),
+        RotateCommand::RecoveryKey { folder, keys } => match cluster_file::find_in_dir(folder) {
+            Some(path) => super::recovery_key::rotate_secret_of_cluster_file(&path, keys),
+            None => super::recovery_key::rotate_recovery_keys(folder),
+        },
     }
 }
 
@@ -38,7 +41,9 @@ fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> 
     let cluster_file = cluster_file::find_in_dir(&args.folder);
     let secrets_path = match (&args.secrets, &cluster_file) {
         (Some(path), _) => path.clone(),
-        (None, Some(file)) => cluster_file::find_secrets_path(file, &args.keys)?,
+        (None, Some(file)) => {
+            cluster_file::secrets_path(file, &cluster_file::read_definition(file, &args.keys)?)?
+        }
         (None, None) => args.folder.join("secrets.yaml"),
     };
     let file = SecretsFile::read(&secrets_path, &args.keys)?;

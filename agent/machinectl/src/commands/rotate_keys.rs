@@ -15,10 +15,9 @@ use super::rollout::{display, require_done};
 use crate::args::{GlobalArgs, OutputFormat, RotateAdvanceArgs, RotateKeysArgs, RotateStartArgs};
 use crate::failure::Failure;
 use crate::files;
-use crate::session::Session;
 use cluster::{KeyHolder, RotatingCluster, RotationGoals};
 use local_files::RotationFiles;
-pub(super) use local_files::check_keys_of_new_machine;
+pub(super) use local_files::{check_keys_of_new_machine, next_secrets_path};
 
 /// Runs `rotate start`.
 pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result<(), Failure> {
@@ -151,11 +150,11 @@ pub(super) async fn finish(common: &GlobalArgs, args: &RotateKeysArgs) -> Result
 
 /// Runs `rotate advance`.
 pub(super) async fn advance(common: &GlobalArgs, args: &RotateAdvanceArgs) -> Result<(), Failure> {
-    let targets = Session::open(common)?.require_explicit_targets("rotate advance")?;
     let local = RotationFiles::read(&args.files)?;
     local.require_rotation()?;
     let (scope, pass) = (args.only.into(), args.pass.into());
     let mut cluster = RotatingCluster::new(common, &local)?;
+    let targets = (cluster.control_planes.session).require_explicit_targets("rotate advance")?;
     if (scope, pass) == (RotationScope::MachineApi, RotationPass::Forget) {
         cluster.use_new_machine_ca(&local)?;
     }

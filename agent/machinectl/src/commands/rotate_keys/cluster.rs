@@ -11,10 +11,11 @@ use machined_proto::v1;
 use super::local_files::RotationFiles;
 use crate::args::{GlobalArgs, RotateKeysArgs};
 use crate::client::ApiConnection;
+use crate::cluster_file;
 use crate::commands::rollout::ControlPlaneClient;
 use crate::failure::Failure;
 use crate::identity::{self, ClientCertSpec};
-use crate::session::Session;
+use crate::session::{self, Session};
 use crate::target::Target;
 
 /// The last pass of a rollout, by scope.
@@ -31,26 +32,35 @@ pub(super) struct RotatingCluster {
     pub control_planes: ControlPlaneClient,
     /// Whether the operator has selected machines with `-n`.
     has_named_targets: bool,
+    /// Whether the context is from the contexts file, rather than only in memory.
+    pub has_saved_context: bool,
 }
 
 impl RotatingCluster {
     /// Uses the selected context, and also accepts machines that have a certificate from the new CA.
+    /// With a cluster file, no context is needed, and the file gives the machines' addresses.
     pub fn new(common: &GlobalArgs, local: &RotationFiles<'_>) -> Result<Self, Failure> {
-        let mut session = Session::open(common)?;
+        let saved = open_saved_context(common, local);
+        let has_saved_context = saved.is_ok();
+        let mut session = match (saved, &local.definition) {
+            (Err(_), Some(definition)) if session::requested_context(common).is_none() => {
+                let (secrets, admin) = (local.current_secrets(), ClientCertSpec::admin());
+                let name = &definition.name;
+                let context =
+                    identity::new_context_with_client_cert(name, Vec::new(), secrets, &admin)?;
+                Session::with_temporary_context(common, context)
+            }
+            (saved, _) => saved?,
+        };
         let (context, new_ca) = (&mut session.context, &local.new_secrets().machine_ca);
-        let known = new_ca.trust_bundle().fingerprints();
-        let known = [known, new_ca.history.retired.clone()].concat();
-        if machine_pki::certificate_fingerprint(&context.ca).is_none_or(|ca| !known.contains(&ca)) {
-            return Err(Failure::refused(format!(
-                "context {} and the secrets have different machine CAs: they belong to different clusters, or the secrets are outdated",
-                context.name
-            ))
-            .with_next_step("select the cluster's context with --context, and use its newest secrets"));
+        if let Some(definition) = &local.definition {
+            context.nodes = cluster_file::context_nodes_of(definition);
         }
         context.ca = join_pem([context.ca.as_str(), &new_ca.issuing_certificate]);
         Ok(Self {
             control_planes: ControlPlaneClient::from_session(session)?,
             has_named_targets: !common.node.is_empty(),
+            has_saved_context,
         })
     }
 
@@ -157,7 +167,7 @@ impl RotatingCluster {
                 }
                 (None, _) => "neither the context nor -n gives its address".to_owned(),
                 (_, None) if !self.has_named_targets => {
-                    "the directory has no config for it".to_owned()
+                    "no config or cluster file in the directory describes it".to_owned()
                 }
                 (Some(target), _) => {
                     let target = target.clone();
@@ -296,6 +306,25 @@ impl RotatingCluster {
         }
         Ok(all)
     }
+}
+
+/// Opens the selected context, and checks that it belongs to the cluster of the secrets.
+fn open_saved_context(common: &GlobalArgs, local: &RotationFiles<'_>) -> Result<Session, Failure> {
+    let (session, new_ca) = (Session::open(common)?, &local.new_secrets().machine_ca);
+    let known = [
+        new_ca.trust_bundle().fingerprints(),
+        new_ca.history.retired.clone(),
+    ]
+    .concat();
+    let context = &session.context;
+    if machine_pki::certificate_fingerprint(&context.ca).is_some_and(|ca| known.contains(&ca)) {
+        return Ok(session);
+    }
+    Err(Failure::refused(format!(
+        "context {} and the secrets have different machine CAs: they belong to different clusters, or the secrets are outdated",
+        context.name
+    ))
+    .with_next_step("select the cluster's context with --context, and use its newest secrets"))
 }
 
 fn start_request(goals: &RotationGoals, args: &RotateKeysArgs) -> v1::StartKeyRotationRequest {

@@ -138,7 +138,7 @@ pub(super) async fn retire_old_keys(
     cluster
         .stage(holders, local, &goals, &args.without, true)
         .await?;
-    if has_new_context {
+    if has_new_context && cluster.has_saved_context {
         let context = cluster.control_planes.session.context.clone();
         let (mut contexts, name) = (session::load_contexts_for_update()?, context.name.clone());
         contexts.add_or_replace(context, true)?;

@@ -1,8 +1,10 @@
-//! The workstation's files in a rotation: the secrets, the next secrets and the machines' configs.
+//! The workstation's files in a rotation: the secrets, the next secrets, and the cluster file or
+//! the machines' configs.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use machine_config::cluster_file::ClusterDefinition;
 use machine_config::generate::{
     GenerateError, cluster_id_from_machine_ca, generate_successor_secrets,
     replace_signing_keys_in_yaml, with_signing_keys_of,
@@ -11,12 +13,12 @@ use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, Role, Rotation
 use machine_pki::Secret;
 
 use crate::args::RotationFileArgs;
-use crate::command;
 use crate::commands::generate::checks;
 use crate::documents::{ConfigDocument, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::secrets_file::SecretsFile;
+use crate::{cluster_file, command};
 
 /// A file's path, and its new content.
 pub(super) type FileEdit = (PathBuf, Vec<u8>);
@@ -29,12 +31,22 @@ pub(super) struct RotationFiles<'a> {
     /// The secrets with the new keys, until `rotate finish` has moved those keys to `current`.
     next: Option<ClusterSecrets>,
     configs: Vec<(PathBuf, ConfigBundle)>,
+    /// The directory's `cluster.yaml`, if it has one.
+    pub definition: Option<ClusterDefinition>,
 }
 
 impl<'a> RotationFiles<'a> {
     pub fn read(args: &'a RotationFileArgs) -> Result<Self, Failure> {
-        let default = args.folder.join("secrets.yaml");
-        let current = SecretsFile::read(args.secrets.as_ref().unwrap_or(&default), &args.keys)?;
+        let cluster_file = cluster_file::find_in_dir(&args.folder);
+        let definition = (cluster_file.as_ref())
+            .map(|path| cluster_file::read_definition(path, &args.keys))
+            .transpose()?;
+        let path = match (&args.secrets, cluster_file.zip(definition.as_ref())) {
+            (Some(path), _) => path.clone(),
+            (None, Some((file, definition))) => cluster_file::secrets_path(&file, definition)?,
+            (None, None) => args.folder.join("secrets.yaml"),
+        };
+        let current = SecretsFile::read(&path, &args.keys)?;
         let next_path = args.next_secrets.clone();
         let next_path = next_path.unwrap_or_else(|| next_secrets_path(&current.path));
         if next_path == Path::new("-") || is_same_file(&next_path, &current.path) {
@@ -57,6 +69,7 @@ impl<'a> RotationFiles<'a> {
             next: next.map(|file| file.secrets),
             next_path,
             current,
+            definition,
         };
         files.check_next_secrets()?;
         Ok(files)
@@ -79,6 +92,11 @@ impl<'a> RotationFiles<'a> {
             self.next_path.display()
         ))
         .with_next_step("move that file elsewhere, or name the right file with --next-secrets"))
+    }
+
+    /// Returns the content of the secrets file, which has the old keys until `rotate finish`.
+    pub fn current_secrets(&self) -> &ClusterSecrets {
+        &self.current.secrets
     }
 
     /// Returns the secrets that have the new keys.
@@ -162,8 +180,12 @@ impl<'a> RotationFiles<'a> {
         Ok(())
     }
 
-    /// Returns the role of a machine according to the directory's configs.
+    /// Returns the role of a machine according to the cluster file, or else the directory's configs.
     pub fn role_in_configs(&self, hostname: &str) -> Option<Role> {
+        if let Some(definition) = &self.definition {
+            let mut machines = definition.present_machines();
+            return Some(machines.find(|machine| machine.name == hostname)?.role);
+        }
         let mut configs = self.configs.iter().map(|(_, bundle)| &bundle.config);
         let config = configs.find(|config| config.hostname().as_str() == hostname)?;
         Some(config.role())
@@ -279,7 +301,7 @@ impl<'a> RotationFiles<'a> {
 
 /// Inserts `.next` after the first part of the file's name, so that the name still matches the rules
 /// of SOPS and Git: `secrets.sops.yaml` becomes `secrets.next.sops.yaml`.
-fn next_secrets_path(secrets: &Path) -> PathBuf {
+pub(in crate::commands) fn next_secrets_path(secrets: &Path) -> PathBuf {
     let name = secrets.file_name().unwrap_or_default().to_string_lossy();
     let dot = name.char_indices().skip(1).find(|(_, c)| *c == '.');
     let (stem, extensions) = name.split_at(dot.map_or(name.len(), |(at, _)| at));
