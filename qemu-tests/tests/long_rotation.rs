@@ -15,7 +15,7 @@ spec:
   nodeName: w1
   terminationGracePeriodSeconds: 1
   containers: [{name: main, image: "localhost/machined/embedded:1", imagePullPolicy: Never,
-    command: [/usr/bin/sh, -c, "echo listening; exec socat TCP-LISTEN:8080,fork,reuseaddr 'SYSTEM:echo hello'"],
+    command: [/usr/bin/sh, -c, "echo listening; exec socat TCP-LISTEN:8080,fork,reuseaddr 'EXEC:echo hello'"],
     volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]}]
   volumes: [{name: usr, hostPath: {path: /usr}}]
 "#;

@@ -70,7 +70,6 @@ fn ha_cluster_is_rotated_twice_and_no_request_fails() -> anyhow::Result<()> {
     );
     until_done(&mut cluster)?;
     finish(&mut cluster, &second)?;
-    load.ensure_no_failures()?;
 
     first.check_refused(&mut cluster, &ALL)?;
     let first_root = first.path("kubernetes-ca.crt");
@@ -87,6 +86,7 @@ fn ha_cluster_is_rotated_twice_and_no_request_fails() -> anyhow::Result<()> {
         .output()?;
     let printed = String::from_utf8_lossy(&output.stdout);
     ensure!(printed.contains("Verification: OK"), "{printed}");
+    load.ensure_no_failures()?;
     cluster.done();
     Ok(())
 }
