@@ -367,6 +367,31 @@ fn diff_sends_nothing_to_machines_without_a_config_and_reports_them_as_json() {
 }
 
 #[test]
+fn selected_machine_on_the_installer_image_is_installed_with_its_own_secrets() {
+    let repo = Repository::new();
+    let [cp1, w1] = ["192.0.2.11", "192.0.2.21"].map(|address| {
+        let shared_name = machinectl::identity::SHARED_INSTALLER_CERT_NAME;
+        repo.serve(shared_name, address, FakeMode::Credential)
+    });
+    // The fake machine never reboots into its installation, so the wait times out.
+    let err = repo.run("apply --yes -n w1 --timeout 2s", 4).1;
+    assert!(
+        err.contains("install: 100 %") && err.contains("did not start with its config"),
+        "{err}"
+    );
+    assert!(cp1.documents.lock().unwrap().is_empty());
+    let bundle = machine_config::parse_and_validate(&w1.documents.lock().unwrap()[0]).unwrap();
+    assert_eq!(bundle.config.hostname().as_str(), "w1");
+    assert!(
+        bundle
+            .secrets
+            .unwrap()
+            .signing_ca(CaKind::Machine)
+            .is_none()
+    );
+}
+
+#[test]
 fn machine_of_another_cluster_stops_apply() {
     let (repo, other) = (Repository::new(), Repository::new());
     let machine = other.serve("cp1", "192.0.2.11", FakeMode::Configured);
