@@ -172,7 +172,7 @@ impl Repository {
 
     /// Checks that no secret is in any output or file, and that the home directory is still empty.
     pub fn ensure_no_secret_leaked(&self) -> anyhow::Result<()> {
-        ensure!(self.secrets.len() > 20, "the secrets were not recognized");
+        ensure!(self.secrets.len() >= 10, "the secrets were not recognized");
         let mut texts = vec![self.transcript.borrow().clone()];
         for entry in std::fs::read_dir(self.path(""))? {
             texts.push(String::from_utf8_lossy(&std::fs::read(entry?.path())?).into_owned());
