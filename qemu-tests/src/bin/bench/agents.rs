@@ -66,6 +66,8 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (shop, _net) = (TestDir::new("bench-agents")?, Net::new()?);
     let names: Vec<_> = (1..=AGENTS).map(|n| format!("w{n}")).collect();
     let mut args = vec!["--name", "bench", "--endpoint", "192.0.2.10:6443"];
+    // The default pod subnet fits only 256 nodes.
+    args.extend(["--pod-subnet", "10.128.0.0/14"]);
     let joined = names.join(",");
     args.extend(["--control-planes", "cp1", "--workers", &joined]);
     let documents = gen_config(shop.path(), "bench", &args)?;
