@@ -363,7 +363,7 @@ fn rotate_from_standard_input_to_an_age_file(cluster: &Cluster) -> anyhow::Resul
     use age::secrecy::ExposeSecret;
     let [next, identity, folder] =
         ["secrets.age", "age.key", "demo"].map(|name| file(cluster, name));
-    let key = age::x25519::Identity::generate();
+    let key = age::pq::Identity::generate();
     qemu_tests::put(Path::new(&identity), key.to_string().expose_secret())?;
     let recipient = key.to_public().to_string();
     for verb in [&["start", "--only", "machine-api"][..], &["finish"]] {
