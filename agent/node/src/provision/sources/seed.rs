@@ -29,6 +29,11 @@ pub async fn read_nocloud_seed(device: &Path) -> anyhow::Result<Option<NoCloudSe
     if !device.exists() {
         return Ok(None);
     }
+    // The task unmounts the seed even if the caller is cancelled.
+    tokio::spawn(mount_read_and_unmount()).await?.map(Some)
+}
+
+async fn mount_read_and_unmount() -> anyhow::Result<NoCloudSeed> {
     // Two readers would unmount the seed under each other.
     static READER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _only_reader = READER.lock().await;
@@ -40,7 +45,7 @@ pub async fn read_nocloud_seed(device: &Path) -> anyhow::Result<Option<NoCloudSe
     });
     let seed = seed.await;
     systemd.stop(MOUNT_UNIT).await?;
-    Ok(Some(seed?))
+    Ok(seed?)
 }
 
 /// Reads `user-data` with the decoder and the parser of `machinectl validate`, so a valid config is
