@@ -128,10 +128,12 @@ impl Rollout {
 
     fn key_rotation_hint(&self) -> &'static str {
         let ends_with = |pass| matches!(self.steps.last(), Some(RolloutStep::KeyRotation(last)) if last.pass == pass);
-        let has_absent_worker = self
-            .machines
-            .iter()
-            .any(|entry| entry.is_worker() && entry.absent && entry.state.is_queued());
+        // A worker that goes down between two passes holds the gate of the second pass.
+        let holds_gate = |name| self.message.contains(&format!("waits for {name} to "));
+        let has_absent_worker = self.machines.iter().any(|entry| {
+            entry.is_worker()
+                && ((entry.absent && entry.state.is_queued()) || holds_gate(&entry.name))
+        });
         match self.phase {
             RolloutPhase::Done if ends_with(RotationPass::Forget) => {
                 "take a new etcd backup, and recreate installer images, seeds and enrolment bundles"

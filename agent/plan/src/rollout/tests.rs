@@ -595,7 +595,7 @@ fn rollout_record_format_1_stays_readable() {
         (MaxUnavailable::Percent(10), 1)
     );
     assert!(
-        Rollout::from_json(r#"{"format":3}"#)
+        Rollout::from_json(r#"{"format":4}"#)
             .unwrap_err()
             .to_string()
             .contains("newer release")

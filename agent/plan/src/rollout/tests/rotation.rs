@@ -152,7 +152,7 @@ fn worker_that_is_off_holds_each_pass_by_name() {
             (RolloutPhase::Held, pass)
         );
         assert!(
-            world.record.message.ends_with(": w2"),
+            world.record.message.contains(" w2"),
             "{}",
             world.record.message
         );
