@@ -622,12 +622,10 @@ async fn events_are_replayed_and_streams_end_with_the_server() {
 }
 
 #[tokio::test]
-async fn replacing_the_client_ca_keeps_open_connections_but_rejects_new_ones_of_the_old_ca() {
+async fn replacing_the_client_ca_rejects_open_and_new_connections_of_the_old_ca() {
     let server = start_api().await;
     let mut before = client(&server, "machined:reader").await;
     before.version(v1::VersionRequest {}).await.unwrap();
-    // Switch to a different CA. Clients of the old CA keep their open connections but cannot open
-    // new ones.
     let other = CertificateAuthority::generate(CaKind::Machine, SystemTime::now()).unwrap();
     let mut fresh = credentials();
     fresh.client_ca_pem = Some(other.certificate_pem().to_owned());
@@ -640,7 +638,7 @@ async fn replacing_the_client_ca_keeps_open_connections_but_rejects_new_ones_of_
         .version(v1::VersionRequest {})
         .await
         .unwrap();
-    before.version(v1::VersionRequest {}).await.unwrap();
+    before.version(v1::VersionRequest {}).await.unwrap_err();
 
     let mut broken = credentials();
     broken.key = machine_pki::Secret::new("no key".to_owned());

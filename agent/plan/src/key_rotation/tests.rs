@@ -48,7 +48,7 @@ impl Machine {
     fn new(role: &str, cluster: &str, secrets: &ClusterSecrets) -> Self {
         let config = format!(
             "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{hostname: m1, role: {role}}}\n\
-             cluster: {{id: demo, name: demo, controlPlaneEndpoint: \"10.0.2.15:6443\", kubernetesVersion: v1.37{cluster}}}\n"
+             cluster: {{id: 0123456789abcdef, name: demo, controlPlaneEndpoint: \"10.0.2.15:6443\", kubernetesVersion: v1.37{cluster}}}\n"
         );
         let stream = attach_secrets_for_role(config, secrets, now())
             .unwrap()
@@ -151,7 +151,9 @@ fn each_pass_sets_the_signing_key_and_the_trust_bundle() {
 fn components_that_read_their_cas_at_startup_restart_in_the_passes_that_change_them() {
     for etcd in ["", ", etcd: {runAs: unit}"] {
         let old = new_cluster();
-        let cluster = format!("{etcd}, controlPlanes: [10.0.2.15, 10.0.2.16, 10.0.2.17]");
+        let cluster = format!(
+            "{etcd}, nodeLoadBalancer: true, controlPlanes: [10.0.2.15, 10.0.2.16, 10.0.2.17]"
+        );
         let (new, mut machine) = (
             successor(&old),
             Machine::new("controlplane", &cluster, &old),

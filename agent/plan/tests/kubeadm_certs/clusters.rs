@@ -149,6 +149,8 @@ impl Cluster {
                 found.insert(name.to_owned(), file.content.expose().to_owned());
             }
         }
+        // Outside a rotation, the controller manager's signing certificate is a copy of the CA.
+        assert_eq!(found.remove("ca-signing").as_ref(), found.get("ca"));
         found
     }
 }

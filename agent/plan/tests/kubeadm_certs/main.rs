@@ -288,6 +288,9 @@ fn pki_files_have_the_same_paths_and_modes_as_kubeadm() {
                 found.insert(key, "0600".to_owned());
             }
         }
+        // kubeadm signs with ca.crt, which has two certificates during a rotation.
+        let signing = found.remove("/etc/kubernetes/pki/ca-signing.crt");
+        assert_eq!(signing.as_deref(), Some("0644"));
         let expected: BTreeMap<_, _> = cluster.kubeadm["files"]
             .as_object()
             .unwrap()

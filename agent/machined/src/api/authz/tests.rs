@@ -74,6 +74,11 @@ fn every_api_method_requires_the_expected_role() {
             ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,
             ("machine.v1.RaidService", "GetRaidStatus") => READER,
             ("machine.v1.RaidService", "ReplaceRaidDisk") => ADMIN,
+            ("machine.v1.KeyRotationService", "GetKeyRotation") => READER,
+            (
+                "machine.v1.KeyRotationService",
+                "StageKeys" | "AdvanceKeyRotation" | "StartKeyRotation" | "GetKeyRotationImpact",
+            ) => ADMIN,
             _ => panic!("{path}: add the role that may call this method to this test"),
         }
     };

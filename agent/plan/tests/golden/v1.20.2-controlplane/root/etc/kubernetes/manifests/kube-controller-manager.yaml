@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "2de47bb9394bf5daa0fc490dcf573a4f"
+  uid: "849cde809c422da88eb6c3ed8b9c5253"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -21,7 +21,7 @@ spec:
     - --client-ca-file=/etc/kubernetes/pki/ca.crt
     - --cluster-cidr=10.244.0.0/16
     - --cluster-name=demo
-    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca.crt
+    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca-signing.crt
     - --cluster-signing-key-file=/etc/kubernetes/pki/ca.key
     - --controllers=*,bootstrapsigner,tokencleaner
     - --flex-volume-plugin-dir=/var/lib/kubelet/volumeplugins

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "7fabe1e1488eacf0100b3a9de0a4decd"
+  uid: f46e6cb383e04827a67fa3a4eccdb311
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -21,7 +21,7 @@ spec:
     - --client-ca-file=/etc/kubernetes/pki/ca.crt
     - --cluster-cidr=10.244.0.0/16,fd00:10:244::/56
     - --cluster-name=demo
-    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca.crt
+    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca-signing.crt
     - --cluster-signing-key-file=/etc/kubernetes/pki/ca.key
     - --controllers=*,bootstrapsigner,tokencleaner
     - --flex-volume-plugin-dir=/var/lib/kubelet/volumeplugins

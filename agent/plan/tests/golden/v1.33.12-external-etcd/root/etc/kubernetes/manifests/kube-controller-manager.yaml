@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "3a23107e37e1324afdd2efe953ad2daf"
+  uid: "3f53753bdde3699618b40e726cbd0a2a"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -21,7 +21,7 @@ spec:
     - --client-ca-file=/etc/kubernetes/pki/ca.crt
     - --cluster-cidr=10.244.0.0/16
     - --cluster-name=demo
-    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca.crt
+    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca-signing.crt
     - --cluster-signing-key-file=/etc/kubernetes/pki/ca.key
     - --controllers=*,bootstrapsigner,tokencleaner
     - --flex-volume-plugin-dir=/var/lib/kubelet/volumeplugins

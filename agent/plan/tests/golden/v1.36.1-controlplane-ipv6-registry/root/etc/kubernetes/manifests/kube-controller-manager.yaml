@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: d6e7ef0db4d606807a4344a5cd3fcabd
+  uid: a3a8c1a3f521d882624c9526957b4719
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -21,7 +21,7 @@ spec:
     - --client-ca-file=/etc/kubernetes/pki/ca.crt
     - --cluster-cidr=fd00:10:244::/56
     - --cluster-name=demo
-    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca.crt
+    - --cluster-signing-cert-file=/etc/kubernetes/pki/ca-signing.crt
     - --cluster-signing-key-file=/etc/kubernetes/pki/ca.key
     - --controllers=*,bootstrapsigner,tokencleaner
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
