@@ -122,7 +122,7 @@ pub struct KeyRotationStatus {
     /// For how long the machine has been in that pass.
     #[prost(uint64, tag = "4")]
     pub seconds_in_pass: u64,
-    /// Which component does not run with the keys of that pass yet. Empty if all do.
+    /// Describes a component that has not loaded the keys of this pass. Empty if all components have.
     #[prost(string, tag = "5")]
     pub pending: ::prost::alloc::string::String,
 }
@@ -188,7 +188,7 @@ pub struct StartKeyRotationRequest {
     pub goals: ::prost::alloc::vec::Vec<KeyRotationGoal>,
     #[prost(message, optional, tag = "2")]
     pub options: ::core::option::Option<RolloutOptions>,
-    /// As in StageKeysRequest.
+    /// The nodes that the rotation does not wait for.
     #[prost(string, repeated, tag = "3")]
     pub without: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Run the preflight checks, and return the rollout without starting it.

@@ -27,7 +27,7 @@ pub struct RotationStep {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotationProgress {
     pub pass: RotationPass,
-    /// Which component does not run with the keys of `pass` yet, if any.
+    /// Describes a component that has not loaded the keys of `pass`, if there is one.
     pub pending: Option<String>,
 }
 

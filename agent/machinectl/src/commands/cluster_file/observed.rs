@@ -73,7 +73,7 @@ pub(super) struct ConfiguredMachine {
     pub(super) config: ConfigState,
 }
 
-/// How a machine's config compares with the cluster file.
+/// The differences between a machine's config and the cluster file.
 #[derive(Debug, Clone, Default)]
 pub(super) enum ConfigState {
     /// The machine is not selected, or is to be removed.

@@ -41,7 +41,7 @@ pub(super) struct World {
     revision: u64,
     agents: BTreeMap<String, Agent>,
     pub gates: Result<(), String>,
-    /// What an administrator has approved in the control planes' ledgers, for every scope.
+    /// The rotation approval in the control planes' ledgers. It applies to every scope.
     pub approval: Option<RotationApproval>,
     /// An agent crashes at one in this many steps, on average. Zero disables crashes.
     pub crash_one_in: u64,
