@@ -164,6 +164,24 @@ impl Repository {
         Ok(output.stdout + &output.stderr)
     }
 
+    /// Runs machinectl in a terminal on which `answer` is typed. Returns the exit code and the output.
+    pub fn answer_prompt(&self, args: &str, answer: &str) -> anyhow::Result<(i32, String)> {
+        let input = self.root.join("stdin");
+        put(&input, &format!("{answer}\n"))?;
+        let machinectl = binary("MACHINECTL", "machinectl")?;
+        let line = format!("{} {} {args}", self.prefix.join(" "), machinectl.display());
+        let output = self
+            .command("timeout")
+            .args(["600", "script", "--quiet", "--return", "--command"])
+            .args([&line, "/dev/null"])
+            .stdin(File::open(input)?)
+            .output()?;
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        eprintln!("$ machinectl {args} => {}\n{text}", output.status);
+        self.transcript.borrow_mut().push_str(&text);
+        Ok((output.status.code().unwrap_or(-1), text))
+    }
+
     /// Returns the output of `diff -o json`, whatever its exit code is.
     pub fn diff(&self) -> anyhow::Result<Value> {
         let output = self.run_while("diff -o json", 120, |_| Ok(true))?;

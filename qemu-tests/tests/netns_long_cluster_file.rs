@@ -335,12 +335,16 @@ fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
 }
 
 #[test]
-fn dedicated_etcd_is_bootstrapped_by_the_same_apply() -> anyhow::Result<()> {
+fn one_confirmed_apply_bootstraps_dedicated_etcd_and_a_control_plane() -> anyhow::Result<()> {
     let mut cluster =
         Cluster::with_dedicated_etcd("netns-cluster-file-etcd", DOUBLE, &["e1"], &["cp1"])?;
     let repo = cluster.repository_from_configs()?;
     cluster.power_on(&["e1", "cp1"])?;
-    repo.expect("apply --bootstrap --yes", 0, 400)?;
+    let (code, shown) = repo.answer_prompt("apply --bootstrap", "no")?;
+    ensure!(code == 1 && generations(&repo)? == json!([null, null]));
+    contains(&shown, "the plan was not confirmed")?;
+    let (code, shown) = repo.answer_prompt("apply --bootstrap", "yes")?;
+    ensure!(code == 0 && shown.matches("type yes").count() == 1);
     cluster.fetch_kubeconfig("cp1")?;
     ensure_ready(&mut cluster, "cp1")?;
     contains(
@@ -376,6 +380,11 @@ fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()
     repo.expect("diff --exit-code", 0, 60)?;
     let old = repo.expect("diff --secrets old.sops.yaml", 4, 120)?;
     contains(&old, "skipped 2 machines")?;
+
+    // The file has w1's future address, and -n gives the address that w1 still has.
+    repo.edit("192.0.2.12", "192.0.2.19")?;
+    contains(&repo.expect("diff", 4, 120)?, "skipped 1 machine")?;
+    repo.expect("apply --yes -n w1=192.0.2.12", 0, 120)?;
     repo.ensure_no_secret_leaked()?;
     cluster.done();
     Ok(())

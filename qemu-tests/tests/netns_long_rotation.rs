@@ -453,3 +453,48 @@ fn ca_that_cannot_cross_sign_holds_the_issue_pass_until_old_pods_are_gone() -> a
     cluster.done();
     Ok(())
 }
+
+#[test]
+fn rotation_waits_for_a_trial_boot_and_a_lost_state_never_restores_the_old_ca() -> anyhow::Result<()>
+{
+    /// The initrd creates this file in a trial boot, and a passed trial removes it.
+    const TRIAL_MARKER: &str = "/run/systemd/system.conf.d/20-trial.conf";
+    let mut cluster = Cluster::with_workers("netns-rotation-trial", DOUBLE, &["cp1"], &["w1"])?;
+    cluster.with_slots(&["cp1", "w1"])?;
+    start_cluster(&mut cluster, &["cp1", "w1"])?;
+    let old = OldCredentials::save(&mut cluster, "old", "cp1")?;
+
+    let start = ["--only", "machine-api", "--now", "--wait"];
+    for name in ["cp1", "w1"] {
+        let marker = cluster.node(name)?.path(TRIAL_MARKER)?;
+        std::fs::create_dir_all(marker.parent().context("the marker has no directory")?)?;
+        qemu_tests::put(&marker, "")?;
+        let refusal = rotate(&cluster, "start", &start)?;
+        fails_with(&refusal, "health checks")?;
+        fails_with(&refusal, name)?;
+        std::fs::remove_file(marker)?;
+    }
+    succeeds(rotate(&cluster, "start", &start)?)?;
+
+    let ledger = cluster.home().join("w1/disk/lib/machined/ledger");
+    let boot_with_damaged = |cluster: &mut Cluster, files: &[&str]| {
+        cluster.cut_power("w1")?;
+        for name in files {
+            ensure!(ledger.join(name).exists(), "the ledger has no file {name}");
+            qemu_tests::put(&ledger.join(name), "damaged")?;
+        }
+        cluster.power_on(&["w1"])
+    };
+    boot_with_damaged(&mut cluster, &["authorities"])?;
+    wait_until_settled(&cluster)?;
+    old.check_refused(&mut cluster, &["w1"])?;
+
+    boot_with_damaged(&mut cluster, &["authorities", "authorities.copy"])?;
+    cluster
+        .node("w1")?
+        .console("cannot read the state of the CA rotation", 60)?;
+    let status = old.machinectl(&cluster, &["version", "-n", "w1"])?;
+    ensure!(status.code != 0, "w1 trusts the retired CA again");
+    cluster.done();
+    Ok(())
+}

@@ -76,7 +76,7 @@ fn create_cluster(
     let all = [control_planes, workers].concat();
     let mut cluster = Cluster::with_workers(name, DOUBLE, control_planes, workers)?;
     cluster.with_slots(&all)?;
-    let release = cluster.with_old_minors(&all)?;
+    let release = cluster.with_old_minors(&all, &["v1.36", "v1.35"], &["v3.6"])?;
     cluster.add_to_configs("cluster", settings)?;
     cluster.power_on(&all)?;
     cluster.enrol(&all)?;
@@ -317,11 +317,7 @@ fn one_edit_of_the_cluster_file_takes_a_release_with_a_minor_version() -> anyhow
     let all = ["cp1", "w1"];
     let mut cluster = Cluster::with_workers("netns-minors-file", DOUBLE, &all[..1], &all[1..])?;
     cluster.with_slots(&all)?;
-    let release = cluster.with_old_minors(&all)?;
-    for name in all {
-        cluster.set_bundled_versions(name, "1.0.0", "v1.36.0", "v3.7.0")?;
-        cluster.edit_config(name, "kubernetesVersion: v1.35", "kubernetesVersion: v1.36")?;
-    }
+    let release = cluster.with_old_minors(&all, &["v1.36"], &[])?;
     let repo = cluster.repository_from_configs()?;
     cluster.power_on(&all)?;
     repo.expect("apply --bootstrap --yes", 0, 400)?;

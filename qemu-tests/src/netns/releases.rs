@@ -45,36 +45,45 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes version 1.0.0 on these machines contain only Kubernetes 1.35 and etcd 3.6, and pins
-    /// their configs to Kubernetes 1.35. Returns the path of a release 1.1.0 that contains those
-    /// and all newer minor versions. Call this after [`Cluster::with_slots`].
-    pub fn with_old_minors(&self, names: &[&str]) -> anyhow::Result<String> {
-        let version = |folder: &str| {
-            let file = self.programs.kubernetes.join(folder).join("VERSION");
+    /// Makes version 1.0.0 on these machines contain only the last of the older minor versions in
+    /// `kubernetes` and in `etcd`, and pins their configs to that Kubernetes version. Returns the path
+    /// of a release 1.1.0 that contains all of these and the newest versions. Call this after
+    /// [`Cluster::with_slots`].
+    pub fn with_old_minors(
+        &self,
+        names: &[&str],
+        kubernetes: &[&str],
+        etcd: &[&str],
+    ) -> anyhow::Result<String> {
+        let version = |minor: &&str| {
+            let file = self.programs.kubernetes.join(minor).join("VERSION");
             std::fs::read_to_string(file)
                 .map(|text| text.trim().to_owned())
                 .with_context(|| {
-                    format!("the binaries for {folder} are missing: run the tests with `just`")
+                    format!("the binaries for {minor} are missing: run the tests with `just`")
                 })
         };
-        let (oldest, between, etcd) = (version("v1.35")?, version("v1.36")?, version("v3.6")?);
-        let newest = std::env::var("KUBERNETES_VERSION")?;
+        let versions = |minors: &[&str]| minors.iter().map(version).collect::<Result<Vec<_>, _>>();
+        let pinned = kubernetes.last().context("no older Kubernetes version")?;
+        let (kubernetes, etcd) = (versions(kubernetes)?, versions(etcd)?);
+        let (newest, newest_etcd) = (std::env::var("KUBERNETES_VERSION")?, "v3.7.0");
         for name in names {
-            self.set_bundled_versions(name, "1.0.0", &oldest, &etcd)?;
+            let oldest_etcd = etcd.last().map_or(newest_etcd, String::as_str);
+            self.set_bundled_versions(name, "1.0.0", &version(pinned)?, oldest_etcd)?;
             self.set_bundled_versions(
                 name,
                 "1.1.0",
-                &format!("{newest} {between} {oldest}"),
-                &format!("v3.7.0 {etcd}"),
+                &format!("{newest} {}", kubernetes.join(" ")),
+                format!("{newest_etcd} {}", etcd.join(" ")).trim_end(),
             )?;
             self.edit_config(
                 name,
                 &format!("kubernetesVersion: {newest}"),
-                "kubernetesVersion: v1.35",
+                &format!("kubernetesVersion: {pinned}"),
             )?;
         }
-        let older =
-            format!(r#""olderKubernetes": ["{between}", "{oldest}"], "olderEtcd": ["{etcd}"],"#);
+        let (kubernetes, etcd) = (Value::from(kubernetes), Value::from(etcd));
+        let older = format!(r#""olderKubernetes": {kubernetes}, "olderEtcd": {etcd},"#);
         self.shell(RELEASE, &["1.1.0", "owner", &older])?;
         Ok(format!("{}/1.1.0.release", self.home().display()))
     }
