@@ -40,7 +40,12 @@ impl MachineHandler {
             kubernetes: bundled.kubernetes.into_iter().map(Into::into).collect(),
             etcd: bundled.etcd.into_iter().map(Into::into).collect(),
             parts,
-            has_joined: Some(ledger.pinned_versions().is_kubernetes_pinned()),
+            // Versions are not pinned in a trial boot, or on an image that lists none. The addresses come
+            // from the API server.
+            has_joined: Some(
+                ledger.pinned_versions().is_kubernetes_pinned()
+                    || !ledger.control_plane_addresses().is_empty(),
+            ),
             went_back: ledger.pinned_versions().went_back.unwrap_or_default(),
         }
     }

@@ -226,3 +226,18 @@ async fn control_plane_without_etcd_member_allows_upgrades_without_a_backup() {
     );
     assert_eq!(desired(&server).await, [36, 35, 35]);
 }
+
+#[tokio::test]
+async fn machine_that_has_seen_control_planes_has_joined_even_without_pinned_versions() {
+    let server = start_api().await;
+    let mut client = client(&server, "machined:reader").await;
+    let mut has_joined = async || {
+        let response = client.get_minors(v1::GetMinorsRequest {}).await;
+        response.unwrap().into_inner().has_joined
+    };
+    assert_eq!(has_joined().await, Some(false));
+    let addresses = ["192.0.2.12".parse().unwrap()];
+    let stored = server.ledger.store_control_plane_addresses(&addresses);
+    stored.unwrap();
+    assert_eq!(has_joined().await, Some(true));
+}
