@@ -7,6 +7,7 @@
 # MACHINED_VERSION is the system's version: three numbers, greater than those of the last release. Without it: 0.0.0.
 # OLDER_KUBERNETES and OLDER_ETCD add older minors (older.sh). ETCD_MINOR=3.6 has that one in place of the newest.
 # DEBIAN_TODAY=1 makes the base anew, of the packages that Debian has today.
+# EXTENSION_LEVEL overrides the image's extension level. Tests use it to simulate a release with another base.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
@@ -47,6 +48,21 @@ boot_parts() {
     debian_file "$2" systemd-ukify usr/bin/ukify >"$base/boot/ukify"
 }
 
+# save_kit BASE SOURCES: saves the parts of the extension kit that depend on the base. Debian's mirror drops a kernel's packages soon
+# after the next kernel appears, so they cannot be downloaded when an extension is built.
+save_kit() {
+    local kit=$1/kit release version work
+    release=$(basename "$1"/root/usr/lib/modules/*)
+    version=$(dpkg-query --admindir="$1/dpkg" -W -f '${Version}' "linux-image-$release")
+    mkdir "$kit"
+    work=$(mktemp -d)
+    (cd "$kit" && apt_apart "$2" "$work" download \
+        {linux-{image,headers}-"$release",linux-headers-"${release%-amd64}"-common,linux-kbuild-"${release%-amd64}"}="$version")
+    rm -rf "$work"
+    cp "$1/dpkg/status" "$kit/"
+    (cd "$1/root" && find usr -type f -print0 | sort -z | xargs -0 sha256sum) >"$kit/digests"
+}
+
 build_base() { # build_base KEY
     local work sources
     rm -rf "$bases"/.base.* # of runs that were killed; the lock says nobody uses them
@@ -67,6 +83,7 @@ build_base() { # build_base KEY
     ln -s usr/lib "$work/base/root/lib" # where modprobe looks
     boot_parts "$work/base" "$(dirname "$sources")"
     "$here/modules.sh" "$work/base/root"
+    save_kit "$work/base" "$(dirname "$sources")"
     [ ! -d "$bases/$1" ] || mv -T "$bases/$1" "$work/before"
     mv -T "$work/base" "$bases/$1"
     rm -rf "$work"
@@ -137,7 +154,7 @@ assemble() {
     sed "s/@VERSION@/$version/; s/@BUILD@/$key/" "$here/tree/usr/lib/os-release" >"$root/usr/lib/os-release"
     printf 'MACHINED_KUBERNETES="%s"\nMACHINED_ETCD="%s"\n' "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")" \
         >>"$root/usr/lib/os-release"
-    printf 'MACHINED_RELEASE_FLOOR=%s\nMACHINED_KEYS_SERIAL=%s\n' "$floor" "$serial" >>"$root/usr/lib/os-release"
+    printf 'MACHINED_RELEASE_FLOOR=%s\nMACHINED_KEYS_SERIAL=%s\nSYSEXT_LEVEL=%s\n' "$floor" "$serial" "$level" >>"$root/usr/lib/os-release"
     [ -z "$older" ] || older_minors "$root"
     install -m 644 "$release_keys/root.pem" "$root/usr/share/machined/release-roots.pem"
     "$here/embedded/image.sh" "$root/usr/share/machined/embedded.tar"
@@ -207,7 +224,7 @@ older=$("$here/older.sh")
 for all in "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")"; do
     tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "invalid version list $all: each older minor version must be lower than the image's default version, and they must be listed newest first"
 done
-base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts image_sources) | short_hash)
+base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts image_sources save_kit) | short_hash)
 base=$bases/$base_key
 exec 9>"$images/.lock"
 flock 9 # two callers would only do the same work twice
@@ -218,8 +235,11 @@ version=${MACHINED_VERSION:-0.0.0}
 release_keys=$("$here/release-keys.sh")
 floor=$(release_bound RELEASE_FLOOR "$version")
 serial=$(keys_serial "$release_keys")
+# An extension fits the images of one level. The level changes with the base and its packages, but not with the agent.
+level=${EXTENSION_LEVEL:-$( (echo "$base_key"; cat "$base/root/usr/share/machined/packages") | short_hash)}
+[[ $level =~ ^[0-9a-f]{16}$ ]] || die "invalid EXTENSION_LEVEL=$level: use 16 hexadecimal digits"
 # The image has its key in it, so this names no folder of the machine that builds.
-key=$( (echo "$base_key $version $floor $serial"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
+key=$( (echo "$base_key $version $floor $serial $level"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
     awk -F/ '{ print $NF }' <<<"$older"
     cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"
@@ -237,6 +257,9 @@ if [ ! -d "$out" ]; then
     cp "$base/vmlinuz" "$work/out/vmlinuz"
     "$here/disk.sh" "$base" "$work/root" "$work/out" "$version" "$key"
     manifest "$work/root" >"$work/out/manifest"
+    cp -al "$base/kit" "$work/out/"
+    echo "$level" >"$work/out/kit/level"
+    (cd "$work/root" && find usr -printf '%y\t%p\t%l\n' | sort) >"$work/out/kit/files"
     ln -s "../../image-base/$base_key" "$work/out/base"
     mv -T "$work/out" "$out"
     keep_newest 5 "$images"
