@@ -6,7 +6,7 @@ pub(crate) mod display;
 use machine_plan::api_states::RolloutMachineState;
 use machine_plan::release::OsVersion;
 use machine_plan::rollout::RolloutPhase;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use machine_config::Role;
 use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
@@ -28,6 +28,10 @@ use crate::wait::ProgressPrinter;
 use crate::{files, output, time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a followed rollout may wait for workers before that counts as its end. Workers are unhealthy
+/// for a moment after the only control plane has rebooted.
+const WORKER_RECOVERY_TIME: Duration = Duration::from_secs(120);
 
 /// Runs a `rollout` subcommand: start, status, pause, resume or abort.
 pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<(), Failure> {
@@ -110,13 +114,12 @@ pub(super) async fn start_and_follow(
 ) -> Result<Rollout, Failure> {
     let targets = session.all_targets();
     let mut cluster = ControlPlaneClient { session, targets };
-    let rollout = match args {
-        Some(args) => start(&mut cluster, args, expected_version).await?.0,
-        None => Rollout::default(),
-    };
+    if let Some(args) = args {
+        start(&mut cluster, args, expected_version).await?;
+    }
     let wait = true;
     cluster
-        .follow(rollout, RolloutWaitArgs { wait, timeout })
+        .follow(Rollout::default(), RolloutWaitArgs { wait, timeout })
         .await
 }
 
@@ -243,16 +246,8 @@ impl ControlPlaneClient {
             );
         }
         let followed = async {
-            while !matches!(
-                RolloutPhase::parse(&rollout.state),
-                Some(
-                    RolloutPhase::Done
-                        | RolloutPhase::Aborted
-                        | RolloutPhase::Stopped
-                        | RolloutPhase::Paused
-                        | RolloutPhase::Waiting
-                )
-            ) {
+            let mut last_not_waiting = None;
+            while !needs_no_more_polls(&rollout, &mut last_not_waiting, Instant::now()) {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 match self.latest_rollout().await {
                     Ok(now) => rollout = now,
@@ -295,6 +290,30 @@ impl ControlPlaneClient {
                 );
                 Err(Failure::unreachable(message).with_next_step("the rollout continues in the cluster; follow it with: machinectl rollout status"))
             })
+    }
+}
+
+/// Whether a rollout has ended or needs manual action. `last_not_waiting` is the time of the last poll
+/// at which the rollout did not wait for workers.
+fn needs_no_more_polls(
+    rollout: &Rollout,
+    last_not_waiting: &mut Option<Instant>,
+    now: Instant,
+) -> bool {
+    match RolloutPhase::parse(&rollout.state) {
+        Some(
+            RolloutPhase::Done
+            | RolloutPhase::Aborted
+            | RolloutPhase::Stopped
+            | RolloutPhase::Paused,
+        ) => true,
+        Some(RolloutPhase::Waiting) => {
+            last_not_waiting.is_none_or(|since| now - since >= WORKER_RECOVERY_TIME)
+        }
+        _ => {
+            *last_not_waiting = Some(now);
+            false
+        }
     }
 }
 
@@ -429,4 +448,27 @@ async fn send_start_request(
         link.target()
     ))
     .with_next_step("run the same command again"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followed_rollout_ends_only_if_it_keeps_waiting_for_workers() {
+        let (start, mut last) = (Instant::now(), None);
+        let mut ends = |state: &str, seconds| {
+            let rollout = Rollout {
+                state: state.to_owned(),
+                ..Rollout::default()
+            };
+            needs_no_more_polls(&rollout, &mut last, start + Duration::from_secs(seconds))
+        };
+        assert!(
+            ends("waiting", 0),
+            "the rollout was waiting before the command started"
+        );
+        assert!(!ends("running", 0) && !ends("waiting", 119) && !ends("running", 130));
+        assert!(!ends("waiting", 249) && ends("waiting", 250) && ends("stopped", 131));
+    }
 }
