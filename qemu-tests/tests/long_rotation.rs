@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, LocalCluster, TestDir, apply, kubectl, pods_ready, put, until_kubectl_prints,
+    Deadline, Image, LocalCluster, TestDir, apply, kubectl, pods_ready, put, until_kubectl_prints,
 };
 
 /// A pod that logs a line and then answers connections.
@@ -68,15 +68,7 @@ fn nodes_and_pods_keep_working_after_an_immediate_rotation_and_a_reboot() -> any
         "a node was not Ready or the pod restarted: {before:?}, {after:?}"
     );
 
-    cluster.machinectl(&[
-        "reboot",
-        "-n",
-        "w1,cp1",
-        "--force",
-        "--wait",
-        "--timeout",
-        "10h",
-    ])?;
+    reboot_without_drain(&cluster)?;
     cluster.machinectl(&["status", "--wait", "--timeout", "10h"])?;
     check_pod_works(&cluster, "rebooted")?;
     ensure!(
@@ -85,6 +77,25 @@ fn nodes_and_pods_keep_working_after_an_immediate_rotation_and_a_reboot() -> any
     );
     drop(cluster);
     test_dir.done();
+    Ok(())
+}
+
+/// Reboots both machines, and waits until their kubelets report the new boots. A drain would delete the
+/// pod.
+fn reboot_without_drain(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    let query = [
+        "get",
+        "nodes",
+        "-ojsonpath={.items[*].status.nodeInfo.bootID}",
+    ];
+    let boot_ids = || kubectl(&cluster.kubeconfig(), &query, 60);
+    let before = boot_ids()?;
+    cluster.machinectl(&["reboot", "-n", "w1,cp1", "--force"])?;
+    let deadline = Deadline::new(900, "both nodes to report a new boot ID");
+    while !boot_ids().is_ok_and(|now| before.split_whitespace().all(|id| !now.contains(id))) {
+        deadline.left()?;
+        std::thread::sleep(std::time::Duration::from_secs(10));
+    }
     Ok(())
 }
 
