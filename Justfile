@@ -131,6 +131,11 @@ image: binaries
 media: image
     @ls -l "$(image/media.sh "{{ cache }}/current-image")"/*
 
+# Builds a system extension from a recipe directory, or one in image/extensions, for a release's kit or the built image.
+[group('build')]
+extension recipe kit=(cache / "current-image/kit") folder="target/extensions": setup
+    image/extension.sh {{ quote(recipe) }} {{ quote(kit) }} {{ quote(folder) }}
+
 # Writes machinectl's man pages to target/man.
 [group('build')]
 man: setup
@@ -227,6 +232,19 @@ e2e-secure-boot: binaries qemu nextest
     .ci/tool virt-firmware >/dev/null
     MACHINED_BINARY={{ quote(bin) }}/machined image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
         'qemu-tests/releases.sh "$0" 0.0.1 && just run-suite stories-secure "" "" "$MACHINED_IMAGE" "$0"' "$PWD/target/releases-signed"
+
+# a GPU, LVM and gVisor through reboots and an upgrade, and an extension that crashes the kernel | QEMU | 40 min
+[private]
+e2e-extensions filter="": image qemu
+    MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/crash
+    MACHINED_EXTENSIONS="$PWD/target/test-extensions" just run-suite extensions {{ quote(filter) }}
+
+# ZFS through an upgrade and a rollback, and the drivers of real GPUs, with Secure Boot | root, QEMU | 1 h
+[private]
+e2e-extensions-secure $FILTER="": binaries qemu nextest
+    .ci/tool virt-firmware >/dev/null
+    MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_EXTENSIONS="$PWD/target/test-extensions-signed" image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
+        'qemu-tests/extensions.sh "$MACHINED_EXTENSIONS" zfs nvidia amd-gpu intel-gpu multipath && just run-suite extensions-secure "$FILTER" "" "$MACHINED_IMAGE"'
 
 # boots every disk and installer image of a release | QEMU, `just dist` first | 1 h
 [private]

@@ -66,6 +66,8 @@ nav:
           - operations/encryption.md
           - operations/endpoint.md
           - operations/addons.md
+          - operations/extensions.md
+          - operations/build-extension.md
       - Upgrade:
           - operations/upgrade.md
           - operations/rollback.md

@@ -39,6 +39,8 @@ pub struct Server {
     pub large_sectors: bool,
     /// Whether the disk and the NIC are virtio devices, as on Proxmox and libvirt.
     pub virtio: bool,
+    /// Whether the server has a virtio GPU.
+    pub gpu: bool,
     /// Enables Secure Boot, with this certificate as the only trusted one.
     pub secure_boot_certificate: Option<PathBuf>,
 }
@@ -104,6 +106,9 @@ impl Server {
             let device = "usb-storage,drive=stick,bootindex=2";
             let usb = ["-device", "qemu-xhci", "-drive", &drive, "-device", device];
             args.extend(usb.map(str::to_owned));
+        }
+        if self.gpu {
+            args.extend(["-device", "virtio-gpu-pci"].map(str::to_owned));
         }
         if let Some(data) = &self.data {
             let drive = format!("if=none,id=data,file={}", data.display());

@@ -37,6 +37,8 @@ pub struct ClusterDefinition {
     /// The path of the secrets file, if the cluster file names one.
     pub secrets: Option<PathBuf>,
     pub release: Option<ReleaseReference>,
+    /// The extension files, or directories that have them.
+    pub extension_files: Vec<PathBuf>,
     pub rollout: Vec<RolloutOption>,
     /// The machines, in the file's order.
     pub machines: Vec<MachineEntry>,

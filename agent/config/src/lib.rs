@@ -63,6 +63,7 @@ pub use reference::reference_markdown;
 pub use rules::{
     ETCD_FLAG_TO_FEATURE_GATE, RemovedApi, is_label_value, parse_go_duration, removed_apis,
 };
+pub use rules::{MAX_EXTENSIONS, is_extension_name};
 pub use schema::json_schema;
 pub use scrubber::SecretScrubber;
 pub use secrets::{

@@ -13,6 +13,7 @@ mod cluster_file;
 mod context;
 mod etcd;
 pub mod examples;
+mod extension;
 mod generate;
 mod import;
 mod install;
@@ -35,6 +36,7 @@ pub use context::{AddContextArgs, ClientRole, ContextCommand};
 pub use etcd::{
     AlarmsAction, AlarmsArgs, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
 };
+pub use extension::{ExtensionCommand, ExtensionFileArgs};
 pub use generate::{
     GenConfigArgs, GenEnrolmentArgs, GenPrometheusArgs, GenSchemaArgs, GenSecretsArgs,
     GenerateCommand,
@@ -280,6 +282,9 @@ pub enum Command {
     /// Upgrade a whole cluster unattended, and monitor or control that rollout.
     #[command(subcommand)]
     Rollout(RolloutCommand),
+    /// List system extensions, such as GPU drivers, or send them to machines.
+    #[command(subcommand)]
+    Extension(ExtensionCommand),
     /// Show the state of mirrored system disks, or replace a failed disk.
     #[command(subcommand)]
     Raid(RaidCommand),

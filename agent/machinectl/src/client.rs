@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use machine_pki::CertificateFacts;
 use machined_proto::MESSAGE_LIMIT;
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
+use machined_proto::v1::extension_service_client::ExtensionServiceClient;
 use machined_proto::v1::key_rotation_service_client::KeyRotationServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use machined_proto::v1::raid_service_client::RaidServiceClient;
@@ -212,6 +213,11 @@ impl ApiConnection {
     /// Returns a gRPC client for the key rotation service.
     pub fn key_rotation_client(&self) -> KeyRotationServiceClient<Channel> {
         KeyRotationServiceClient::new(self.channel.clone())
+    }
+
+    /// Returns a gRPC client for the extension service.
+    pub fn extension_client(&self) -> ExtensionServiceClient<Channel> {
+        ExtensionServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the RAID service.

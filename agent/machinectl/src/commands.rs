@@ -10,6 +10,7 @@ mod context;
 mod drain;
 mod etcd;
 mod events;
+mod extension;
 mod generate;
 mod health;
 mod images;
@@ -85,6 +86,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Upgrade(args) => upgrade::run(common, args).await,
         Command::Rollback(args) => upgrade::rollback::run(common, args).await,
         Command::Rollout(command) => Box::pin(rollout::run(common, command)).await,
+        Command::Extension(command) => extension::run(common, command).await,
         Command::Raid(command) => raid::run(common, command).await,
         Command::Reset(args) => reset::run(common, args).await,
         Command::Cancel { order } => {

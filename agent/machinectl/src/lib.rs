@@ -30,6 +30,7 @@ pub mod name;
 pub mod output;
 pub mod secrets_file;
 pub mod session;
+mod signed_archive;
 mod streams;
 pub mod target;
 mod time;

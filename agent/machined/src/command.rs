@@ -9,7 +9,7 @@ use machine_node::provision::reset::ResetStep;
 use machine_node::provision::{conversion, encrypted_boot, mirror_boot, reset};
 use machine_node::storage::{encryption, mirror, swap, volumes};
 use machine_node::upgrade::release::ReleaseStep;
-use machine_node::upgrade::{kernel_arguments, release, trial};
+use machine_node::upgrade::{extension_boot, kernel_arguments, release, trial};
 
 use crate::{daemon, no_state, readyz};
 
@@ -27,6 +27,8 @@ pub enum Command {
     Swap,
     /// Writes a boot entry with the config's kernel arguments.
     KernelArguments,
+    /// Merges and activates this boot's extensions.
+    Extensions,
     /// Runs the health checks of a trial boot.
     Trial,
     Release(ReleaseStep),
@@ -61,10 +63,12 @@ impl Command {
             ["volumes"] => Self::Volumes,
             ["swap"] => Self::Swap,
             ["kernel-arguments"] => Self::KernelArguments,
+            ["extensions"] => Self::Extensions,
             ["trial"] => Self::Trial,
             ["release", "write"] => Self::Release(ReleaseStep::Write),
             ["release", "check"] => Self::Release(ReleaseStep::Check),
             ["release", "start"] => Self::Release(ReleaseStep::Start),
+            ["release", "extensions"] => Self::Release(ReleaseStep::Extensions),
             ["release", "stay"] => Self::Release(ReleaseStep::Cancel),
             // A later version may pass options that this one does not know.
             ["accepts", ..] => Self::Accepts,
@@ -101,6 +105,7 @@ impl Command {
             Self::Volumes => runtime.block_on(volumes::mount_volumes()),
             Self::Swap => runtime.block_on(swap::reconcile_swap_file()),
             Self::KernelArguments => runtime.block_on(kernel_arguments::apply_kernel_arguments()),
+            Self::Extensions => runtime.block_on(extension_boot::activate_booted_set()),
             Self::Trial => runtime.block_on(trial::run_trial()),
             Self::Release(step) => runtime.block_on(release::run_release_step(step)),
             Self::Accepts => release::run_config_compatibility_check(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
+use machine_node::extensions::ExtensionStore;
 use machine_node::host::clock::{is_synchronized, timesyncd_saved_time_ms};
 use machine_node::host::journal::JournalReader;
 use machine_node::host::systemd::Systemd;
@@ -26,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, ApiContext, AuditLog, MaintenanceModeOutcome};
 use crate::clock::{self, ClockAdjustment};
+use crate::extension_sync::ExtensionSync;
 use crate::fallback::CrashingSettingsFallback;
 use crate::identity::ApiCertificateRenewer;
 use crate::maintenance;
@@ -188,11 +190,19 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         wake: wake.clone(),
     };
     let journal = JournalReader::default();
+    let extensions = ExtensionStore::default();
     let rollouts = RolloutController::new(
         Arc::clone(&ledger),
         Arc::clone(&board),
         ReleaseCache::new(Path::new(paths::ROLLOUT_RELEASE_DIR)),
+        extensions.clone(),
     );
+    let extension_sync = ExtensionSync {
+        store: extensions.clone(),
+        ledger: Arc::clone(&ledger),
+        board: Arc::clone(&board),
+        wake: wake.clone(),
+    };
     let api_context = ApiContext {
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
@@ -200,6 +210,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         control: Arc::new(control),
         operations,
         rollouts: rollouts.clone(),
+        extensions: extensions.clone(),
         audit,
         journal: journal.clone(),
     };
@@ -217,6 +228,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
                 .map(|image| image.kubernetes),
         ),
         minors: MinorVersionTracker::default(),
+        extensions,
     };
     notify_ready("configured");
     let serve = async {
@@ -241,6 +253,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         () = triggers::watch_nodes(node, Arc::clone(&ledger), wake.clone()) => {}
         () = identity.run_renewal_loop(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = rollouts.poll_and_lead_rollouts() => {}
+        () = extension_sync.run() => {}
         () = triggers::poll_host_state(wake.clone()) => {}
         () = network_trial::confirm_or_revert_network_changes(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::watch_units(systemd, wake) => {}

@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::{ClusterSecrets, Role, RotationScope, WorkerCertAndKey};
+use machine_node::extensions::ExtensionPeer;
 use machine_node::kube::kubelet::{self, CertRequestFailureTracker};
 use machine_node::kube::kubelet_rotation;
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::network::interfaces;
 use machine_node::pki::{certs, signer};
 use machine_node::time::now_ms;
+use machine_node::upgrade::rollout::RolloutClient;
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec};
 use machine_plan::key_rotation::keys_in_use_digest;
@@ -240,6 +242,31 @@ fn signing_hosts(entry: &ConfigEntry, ledger: &Ledger) -> Vec<String> {
         }
     }
     all
+}
+
+/// Returns the hosts at which the other control planes may be reached.
+pub fn other_control_plane_hosts(entry: &ConfigEntry, ledger: &Ledger) -> Vec<String> {
+    let own = interfaces::host_addresses();
+    let mut hosts = signing_hosts(entry, ledger);
+    hosts.retain(|host| !host.parse().is_ok_and(|address| own.contains(&address)));
+    hosts
+}
+
+/// Connects to the extension service of a control plane, with this machine's identity.
+pub async fn connect_extension_peer(
+    entry: &Arc<ConfigEntry>,
+    identity_file: &Path,
+    host: &str,
+) -> anyhow::Result<ExtensionPeer> {
+    anyhow::ensure!(accepts_connections(host).await, "{host} does not respond");
+    if entry.bundle.config.role().holds_ca_keys() {
+        return RolloutClient::new(entry)?
+            .connect_extension_peer(host)
+            .await;
+    }
+    let (connection, _) =
+        worker::connect(entry, identity_file, (host, machined_proto::PORT)).await?;
+    Ok(ExtensionPeer::new(&connection))
 }
 
 // Sends the request to each host in turn and returns the first response. If all fail, returns the

@@ -11,6 +11,7 @@ mod ca_expiry;
 mod clock;
 mod command;
 mod daemon;
+mod extension_sync;
 mod fallback;
 mod identity;
 mod maintenance;

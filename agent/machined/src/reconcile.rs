@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use machine_config::{ClusterSecrets, RotationScope, RunningComponentVersions};
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::etcd::backup;
+use machine_node::extensions::ExtensionStore;
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::storage::{encryption, mirror, volumes};
 use machine_node::{Node, NodeError};
@@ -54,6 +55,8 @@ pub struct Reconciler {
     pub fallback: CrashingSettingsFallback,
     /// Restores missing minor versions, and times a failing API server upgrade.
     pub minors: MinorVersionTracker,
+    /// The store whose task fetches a missing extension on request.
+    pub extensions: ExtensionStore,
 }
 
 /// Everything that the desired state is rendered from.
@@ -213,6 +216,13 @@ impl Reconciler {
         conditions.extend(volumes::missing_volume_conditions(
             entry.bundle.config.data_volumes(),
         ));
+        conditions.extend(Box::pin(self.node.extension_conditions()).await);
+        if conditions
+            .iter()
+            .any(|one| one.kind == ConditionKind::ExtensionMissing)
+        {
+            self.extensions.request_sync();
+        }
         conditions.extend(mirror::degraded_condition());
         conditions.extend(ca_expiry_conditions(&entry.bundle, unix_seconds()));
         conditions.extend(encryption::encryption_conditions());

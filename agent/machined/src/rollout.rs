@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
 use machine_config::Role;
+use machine_node::extensions::ExtensionStore;
 use machine_node::kube::{KubeApi, KubeClient, KubeError};
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
@@ -43,6 +44,8 @@ pub struct RolloutController {
     kube: Arc<KubeApi>,
     /// This control plane's cached copy of the rollout's release.
     pub release_cache: ReleaseCache,
+    /// The extensions that this control plane keeps for all machines.
+    pub extensions: ExtensionStore,
     wake: WakeSignal,
     /// Whether the last rollout record that was read is being ignored, because it has no valid
     /// seal.
@@ -63,12 +66,18 @@ struct RolloutTaskState {
 
 impl RolloutController {
     /// Creates the controller without contacting the cluster.
-    pub fn new(ledger: Arc<Ledger>, board: Arc<StatusBoard>, release_cache: ReleaseCache) -> Self {
+    pub fn new(
+        ledger: Arc<Ledger>,
+        board: Arc<StatusBoard>,
+        release_cache: ReleaseCache,
+        extensions: ExtensionStore,
+    ) -> Self {
         Self {
             ledger,
             board,
             kube: Arc::default(),
             release_cache,
+            extensions,
             wake: WakeSignal::default(),
             untrusted: Arc::default(),
         }
@@ -167,6 +176,10 @@ impl RolloutController {
             state.term = None;
             return Ok(());
         };
+        // Any control plane may have to lead the rollout, so each needs its extensions.
+        if (rollout.extensions.builds.0.values()).any(|id| self.extensions.find(id).is_none()) {
+            self.extensions.request_sync();
+        }
         let term = state
             .term
             .take()

@@ -73,6 +73,12 @@ pub enum ConditionKind {
     SeedHasSecrets,
     /// A pod writes to a host path that is lost at the next reboot.
     HostPathInMemory,
+    /// The machine has no file of an extension that its config names.
+    ExtensionMissing,
+    /// An extension is not merged, or one of its modules, units or checks has failed.
+    ExtensionFailed,
+    /// A changed set of extensions failed, and is not tried again.
+    ExtensionRefused,
     /// An action of a reconcile stage failed and will be retried.
     StageFailed,
 }
@@ -80,7 +86,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 34] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
@@ -111,6 +117,9 @@ impl ConditionKind {
         Self::DiskKeyFailed,
         Self::SeedHasSecrets,
         Self::HostPathInMemory,
+        Self::ExtensionMissing,
+        Self::ExtensionFailed,
+        Self::ExtensionRefused,
         Self::StageFailed,
     ];
 
@@ -148,6 +157,9 @@ impl ConditionKind {
             Self::DiskKeyFailed => "disk-key-failed",
             Self::SeedHasSecrets => "seed-has-secrets",
             Self::HostPathInMemory => "host-path-in-memory",
+            Self::ExtensionMissing => "extension-missing",
+            Self::ExtensionFailed => "extension-failed",
+            Self::ExtensionRefused => "extension-refused",
             Self::StageFailed => "stage-failed",
         }
     }
@@ -237,6 +249,15 @@ impl ConditionKind {
             }
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
+            }
+            Self::ExtensionMissing => {
+                "the machine fetches the file if a control plane has it; otherwise send it with machinectl extension push FILE"
+            }
+            Self::ExtensionFailed => {
+                "see machinectl logs machined-extensions and machinectl dmesg; if the machine lacks the hardware, remove the name from machine.extensions"
+            }
+            Self::ExtensionRefused => {
+                "see machinectl logs machined-extensions --boot=-1; send a corrected build, or change machine.extensions"
             }
             Self::StageFailed => {
                 "the failed reconcile action is retried automatically; see machinectl events"

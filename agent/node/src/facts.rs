@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use machine_config::{MachineConfig, NetworkSettings};
 use machine_plan::address::choose_node_ip;
+use machine_plan::extensions::ExtensionFacts;
 use machine_plan::facts::HostFacts;
 
 use super::NodeError;
@@ -91,6 +92,7 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
         control_planes: Vec::new(),
         nameservers: upstream_dns_servers(),
         seed_network: NetworkSettings::default(),
+        extensions: ExtensionFacts::default(),
         memory: total_memory_kb(),
         kernel_arguments: cmdline::has_arguments_from_machine_config(),
         swap: crate::storage::swap::is_swap_active(),

@@ -256,6 +256,21 @@ impl Ledger {
         active::active_config_entry(&self.lock().entries, &(self.clock)()).cloned()
     }
 
+    /// Returns the config of the next boot: a staged config, or else the last confirmed one.
+    pub fn next_boot_config(&self) -> Option<Arc<ConfigEntry>> {
+        let survives_reboot = |(_, state): &(GenerationMetadata, GenerationState)| {
+            matches!(state, GenerationState::Confirmed | GenerationState::Staged)
+        };
+        let generations = self.list_generations().into_iter();
+        let numbers = generations
+            .filter(survives_reboot)
+            .map(|(generation, _)| generation.number);
+        let entry = numbers
+            .max()
+            .and_then(|number| self.generation_or_newest_if_zero(number).ok());
+        entry.or_else(|| self.active_config())
+    }
+
     /// Returns the generations that were active before the current one, oldest first.
     pub fn previous_generations(&self) -> Vec<PreviousGeneration> {
         active::previous_generations(&self.lock().entries, &(self.clock)())

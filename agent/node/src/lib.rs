@@ -12,6 +12,7 @@ mod crash_matrix;
 pub mod durable;
 pub mod error;
 pub mod etcd;
+pub mod extensions;
 pub mod facts;
 pub mod files;
 pub mod host;

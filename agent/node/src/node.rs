@@ -18,12 +18,14 @@ use machine_plan::membership::EtcdMembershipRecord;
 use machine_plan::observed::Probe;
 
 use self::operations::OperationStore;
+use crate::conditions::Condition;
 use crate::etcd::locked_secrets;
 use crate::host::systemd;
 use crate::kube::{endpoint, kubelet};
 use crate::ledger::{ConfigEntry, Ledger};
 use crate::pki::certs;
 use crate::provision::sources;
+use crate::upgrade::extension_boot;
 use crate::{etcd, facts, kube};
 
 /// The machine on which the agent runs. It observes the machine's state and executes planned
@@ -86,8 +88,15 @@ impl Node {
         HostFacts {
             control_planes: self.ledger.control_plane_addresses(),
             seed_network: sources::seed_network::stored_seed_network(),
+            extensions: extension_boot::observe_extensions(&self.ledger).facts(),
             ..facts::observe_host(&entry.bundle.config)
         }
+    }
+
+    /// Returns the conditions of this machine's extensions.
+    pub async fn extension_conditions(&self) -> Vec<Condition> {
+        let state = extension_boot::observe_extensions(&self.ledger);
+        crate::extensions::extension_conditions(&self.systemd, &state).await
     }
 
     /// Whether the machine is shutting down, regardless of who requested it.

@@ -18,10 +18,15 @@ pub const TRIAL_BOOT_RECORD_FILE: &str = "/var/lib/machined/trial";
 pub const STAGED_RELEASE_DIR: &str = "/var/lib/machined/release";
 /// The directory of the release that a control plane distributes during a rollout.
 pub const ROLLOUT_RELEASE_DIR: &str = "/var/lib/machined/rollout";
+/// The store of system extensions. It exists only if the machine has ever received one.
+pub const EXTENSIONS_DIR: &str = "/var/lib/machined/extensions";
 /// The directory of verified etcd backups.
 pub const BACKUPS_DIR: &str = "/var/lib/machined/backups";
 /// The `network-config` of the NoCloud seed, as UTF-8.
 pub const SEED_NETWORK_CONFIG_FILE: &str = "/var/lib/machined/seed-network-config";
+
+/// The image's root keys for the signatures of releases and extensions.
+pub const RELEASE_ROOTS_FILE: &str = "/usr/share/machined/release-roots.pem";
 
 /// The directory of notes, which are files that last for one boot and record, for example, the
 /// inputs with which each unit was started.
@@ -30,6 +35,8 @@ pub const PER_BOOT_NOTES_DIR: &str = "/run/machined";
 pub const MIRROR_RUNTIME_DIR: &str = "/run/machined-mirror";
 /// The record of the volumes that were unlocked in this boot. It exists only on an encrypted machine.
 pub const ENCRYPTION_RUNTIME_DIR: &str = "/run/machined-encryption";
+/// The mounts of this boot's extensions, and the report of their activation.
+pub const EXTENSIONS_RUNTIME_DIR: &str = "/run/machined-extensions";
 /// This file exists while the machine prepares to shut down, and makes it give up the virtual IP.
 pub const SHUTDOWN_MARKER_FILE: &str = "/run/machined/leaving";
 

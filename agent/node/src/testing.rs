@@ -15,6 +15,7 @@ pub(crate) mod control_plane;
 pub(crate) mod disk;
 #[cfg(test)]
 pub(crate) mod etcdutl;
+pub mod extensions;
 #[cfg(test)]
 pub(crate) mod external_etcd;
 #[cfg(test)]

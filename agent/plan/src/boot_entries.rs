@@ -10,6 +10,7 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
+use crate::extensions::ExtensionSet;
 use crate::release::OsVersion;
 
 /// How many times the boot loader tries an entry whose boot does not reach the agent.
@@ -53,7 +54,7 @@ pub struct GatewayAndPeerReachability {
     pub control_plane: bool,
 }
 
-/// The kernel image and arguments that a boot entry boots.
+/// The kernel image, arguments and extensions that a boot entry boots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootTarget {
     /// The path of the kernel image, relative to the root of the EFI system partition, such as
@@ -63,6 +64,8 @@ pub struct BootTarget {
     pub version: Option<OsVersion>,
     /// The complete kernel command line, if the config adds arguments to the image's own.
     pub arguments: Option<String>,
+    /// The extensions to merge. With `None`, the machine merges the version's last working set.
+    pub extensions: Option<ExtensionSet>,
 }
 
 /// A systemd-boot entry that the agent manages.
@@ -122,6 +125,9 @@ impl BootEntry {
         if let Some(version) = self.target.version {
             let _ = write!(text, "\n# version: {version}");
         }
+        if let Some(extensions) = &self.target.extensions {
+            let _ = write!(text, "\n# extensions: {extensions}");
+        }
         // Sort key `0` precedes the sort keys of kernel images, and `version` makes the highest
         // number sort first.
         let _ = write!(
@@ -153,6 +159,7 @@ impl BootEntry {
                 image: line("uki /")?.to_owned(),
                 version: line("# version:").and_then(|version| version.parse().ok()),
                 arguments: line("options ").map(str::to_owned),
+                extensions: line("# extensions:").map(ExtensionSet::parse),
             },
             reachable_peers: GatewayAndPeerReachability {
                 ipv4: reachable_peers("ipv4"),
@@ -259,19 +266,24 @@ pub fn next_entry_to_boot(entries: &[BootEntry]) -> Option<&BootEntry> {
     bootable.max_by_key(|entry| entry.number)
 }
 
+/// Returns the newest entry for `image` that is known to be good.
+pub fn last_good_entry<'a>(entries: &'a [BootEntry], image: &str) -> Option<&'a BootEntry> {
+    let kept =
+        |entry: &&BootEntry| entry.status == BootEntryStatus::Good && entry.target.image == image;
+    entries.iter().filter(kept).max_by_key(|entry| entry.number)
+}
+
 /// Returns the kernel arguments that the config added in the newest good entry for `image`. An
 /// upgrade carries them over to the new version.
 pub fn last_good_config_kernel_args<'a>(entries: &'a [BootEntry], image: &str) -> &'a str {
-    let kept =
-        |entry: &&BootEntry| entry.status == BootEntryStatus::Good && entry.target.image == image;
-    let newest = entries.iter().filter(kept).max_by_key(|entry| entry.number);
+    let newest = last_good_entry(entries, image);
     let arguments = newest.and_then(|entry| entry.target.arguments.as_deref());
     let added = arguments.and_then(|arguments| arguments.split_once(CONFIG_KERNEL_ARGS_SEPARATOR));
     added.map_or("", |(_, added)| added.trim())
 }
 
 /// Returns the entries that are obsolete once `kept` is marked good: older entries for the same
-/// image, which differ only in their kernel arguments.
+/// image, which differ only in their kernel arguments or extensions.
 pub fn superseded_entries<'a>(entries: &'a [BootEntry], kept: &BootEntry) -> Vec<&'a BootEntry> {
     let older =
         |entry: &&BootEntry| entry.number < kept.number && entry.target.image == kept.target.image;
@@ -284,6 +296,7 @@ mod tests {
 
     fn boot_target(image: &str) -> BootTarget {
         BootTarget {
+            extensions: None,
             image: image.to_owned(),
             version: None,
             arguments: None,

@@ -146,6 +146,9 @@ pub struct DesiredState {
     /// The labels, annotations and taints of this machine's Node object.
     #[serde(flatten)]
     pub node: DesiredNodeMetadata,
+    /// Whether this boot's extensions have yet to pass their health checks.
+    #[serde(skip)]
+    pub(crate) extensions_on_trial: bool,
     /// The [`keys_in_use_digest`] of the Kubernetes keys from which this state was rendered.
     #[serde(skip)]
     pub keys_digest: String,
@@ -250,7 +253,8 @@ impl DesiredState {
             } else {
                 DesiredClusterObjects::default()
             },
-            node: DesiredNodeMetadata::new(config),
+            node: DesiredNodeMetadata::new(config, &facts.extensions),
+            extensions_on_trial: facts.extensions.on_trial,
             mtu: facts.mtu,
             config: config.clone(),
             keys_digest: keys_in_use_digest(secrets, RotationScope::Kubernetes),

@@ -6,6 +6,8 @@ use ipnet::IpNet;
 use machine_config::NetworkSettings;
 use serde::{Deserialize, Serialize};
 
+use crate::extensions::ExtensionFacts;
+
 /// Properties of the machine that are detected at run time and are not part of its config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFacts {
@@ -36,6 +38,9 @@ pub struct HostFacts {
     /// The network from the NoCloud seed that the machine had before its first config. Empty if it had none.
     #[serde(skip)]
     pub seed_network: NetworkSettings,
+    /// The extensions that are active, and those to activate.
+    #[serde(skip)]
+    pub extensions: ExtensionFacts,
     /// The machine's memory in kB, if known.
     #[serde(default)]
     pub memory: Option<u64>,
@@ -65,6 +70,7 @@ impl HostFacts {
             control_planes: Vec::new(),
             nameservers: Vec::new(),
             seed_network: NetworkSettings::default(),
+            extensions: ExtensionFacts::default(),
             memory: None,
             kernel_arguments: false,
             swap: false,

@@ -7,6 +7,7 @@
 //! after that write does the leader send requests to the machines (docs/decisions/0024).
 
 mod commands;
+mod extensions;
 mod gate;
 mod hours;
 mod leader;
@@ -24,6 +25,7 @@ mod tests;
 mod trust;
 
 pub use commands::{RolloutCommandError, RolloutControlCommand};
+pub use extensions::{ExtensionReport, ExtensionStep, RolloutExtensions};
 pub use gate::{EXTENDED_GATES_FEATURE, GateObjectCounts, GateState, ParseGateError, RolloutGate};
 pub use hours::{MaintenanceWindow, ParseWindowError};
 pub use leader::{LEADER_LEASE, LeaderLivenessTracker};

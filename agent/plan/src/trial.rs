@@ -21,19 +21,23 @@ use crate::trial_rules::{TrialCheckResult, TrialTimeouts};
 pub const AGENT_UNIT: &str = "machined.service";
 
 /// Returns the health check that the trial boot of `entry` must pass. `before` is the machine's
-/// health when the upgrade was requested.
+/// health when the upgrade was requested. `changes_extensions` is whether the entry tries a new set.
 pub fn health_check_for_trial_boot(
     entry: &BootEntry,
     mut before: HealthSnapshot,
+    changes_extensions: bool,
 ) -> TrialHealthCheck {
     before.heard = entry.reachable_peers;
     // Always require the agent, because the machine cannot be managed without it.
     before.units.insert(AGENT_UNIT.to_owned());
-    let timeouts = match entry.target.version {
-        Some(_) => TrialTimeouts::OS_UPGRADE_TIMEOUTS,
-        None => TrialTimeouts::KERNEL_ARGUMENT_TIMEOUTS,
-    };
-    TrialHealthCheck::new(timeouts, before)
+    if entry.target.version.is_none() && !changes_extensions {
+        return TrialHealthCheck::new(TrialTimeouts::KERNEL_ARGUMENT_TIMEOUTS, before);
+    }
+    let check = TrialHealthCheck::new(TrialTimeouts::OS_UPGRADE_TIMEOUTS, before);
+    match &entry.target.extensions {
+        Some(set) if !set.is_empty() => check.requiring_extensions(),
+        _ => check,
+    }
 }
 
 /// The units, servers and network peers that work on a machine at one point in time.
@@ -53,6 +57,9 @@ pub struct HealthSnapshot {
     /// forever for any name in `units` or `serves` that it does not know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy: Option<BTreeSet<String>>,
+    /// The checks of extensions that pass. Older agents ignore this field.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub extensions: BTreeSet<String>,
 }
 
 impl HealthSnapshot {
@@ -113,6 +120,7 @@ mod tests {
     fn health_snapshot(units: &[&str], serves: &[&str], ipv4: bool) -> HealthSnapshot {
         let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         HealthSnapshot {
+            extensions: Default::default(),
             heard: GatewayAndPeerReachability {
                 ipv4,
                 ..GatewayAndPeerReachability::default()

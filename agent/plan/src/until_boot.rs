@@ -28,6 +28,8 @@ impl Display for ChangePendingReboot {
 pub struct BootFacts<'a> {
     /// The kernel arguments of the current boot that came from a config.
     pub arguments: &'a [&'a str],
+    /// The names of the merged extensions. With `None`, extensions are not compared.
+    pub extensions: Option<&'a [String]>,
     /// The machine's total memory in kB, if known.
     pub memory: Option<u64>,
 }
@@ -91,6 +93,10 @@ pub fn changes_pending_reboot(
             "this node's components keep using the local load balancer until the next reboot"
                 .to_owned();
         add("cluster.nodeLoadBalancer", description);
+    }
+    if (booted.extensions).is_some_and(|merged| merged != active.hardware().extensions) {
+        let description = "the changed extensions apply only after machinectl reboot";
+        add("machine.extensions", description.to_owned());
     }
     let arguments = &active.hardware().kernel_arguments;
     if *arguments != booted.arguments {

@@ -53,7 +53,7 @@ fn rendered(config_text: &str) -> BTreeMap<String, String> {
         let objects = support::objects(&config);
         let documents: Vec<String> = objects.iter().map(to_yaml).collect();
         tree.insert("objects.yaml".to_owned(), documents.join("---\n"));
-        let marks = machine_plan::render::desired_node_metadata(&config);
+        let marks = machine_plan::render::desired_node_metadata(&config, &Default::default());
         tree.insert("marks.txt".to_owned(), format!("{marks:#?}\n"));
     }
     tree

@@ -515,6 +515,9 @@ pub struct StatusResponse {
     /// The machine's encrypted volumes. Empty if the machine does not encrypt its disks.
     #[prost(message, repeated, tag = "17")]
     pub encrypted_volumes: ::prost::alloc::vec::Vec<EncryptedVolume>,
+    /// Not set by agents without extension support.
+    #[prost(message, optional, tag = "18")]
+    pub extensions: ::core::option::Option<ExtensionStatus>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EncryptedVolume {
@@ -957,14 +960,14 @@ pub struct EtcdRecoverResponse {
 }
 /// The first message has the release's metadata. The parts that its manifest lists follow in order, as one continuous
 /// byte stream.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrepareUpgradeRequest {
     #[prost(oneof = "prepare_upgrade_request::Part", tags = "1, 2")]
     pub part: ::core::option::Option<prepare_upgrade_request::Part>,
 }
 /// Nested message and enum types in `PrepareUpgradeRequest`.
 pub mod prepare_upgrade_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Part {
         #[prost(message, tag = "1")]
         Wish(super::UpgradeWish),
@@ -973,7 +976,7 @@ pub mod prepare_upgrade_request {
     }
 }
 /// The metadata files at the start of a release file, unchanged.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpgradeWish {
     #[prost(bytes = "vec", tag = "1")]
     pub manifest: ::prost::alloc::vec::Vec<u8>,
@@ -986,6 +989,9 @@ pub struct UpgradeWish {
     /// Run the preflight checks without writing anything.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
+    /// With dry_run, the extensions that the client will send before it stages the release.
+    #[prost(message, repeated, tag = "6")]
+    pub coming_extensions: ::prost::alloc::vec::Vec<ExtensionFile>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrepareUpgradeResponse {
@@ -1001,7 +1007,8 @@ pub struct PrepareUpgradeResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeRequest {
-    /// The version to boot: the staged release or the previous version.
+    /// The version to boot: the staged release or the previous version. The running version requests a reboot with changed
+    /// extensions, even if those have failed before.
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     /// As in RebootRequest.
@@ -1104,14 +1111,14 @@ pub struct RaiseMinorResponse {
     #[prost(string, tag = "2")]
     pub waits: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartRolloutRequest {
     #[prost(oneof = "start_rollout_request::Part", tags = "1, 2")]
     pub part: ::core::option::Option<start_rollout_request::Part>,
 }
 /// Nested message and enum types in `StartRolloutRequest`.
 pub mod start_rollout_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Part {
         #[prost(message, tag = "1")]
         Order(super::RolloutOrder),
@@ -1119,7 +1126,7 @@ pub mod start_rollout_request {
         Blob(::prost::alloc::vec::Vec<u8>),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RolloutOrder {
     /// With dry_run, the call only runs the preflight checks and returns the plan. Without a manifest, machines keep their
     /// OS version.
@@ -1138,6 +1145,10 @@ pub struct RolloutOrder {
     pub kubernetes: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub etcd: ::prost::alloc::string::String,
+    /// The extension builds to give the machines whose configs name them. Unless this is a dry run, store them on this
+    /// control plane first, with PutExtension.
+    #[prost(message, repeated, tag = "7")]
+    pub extensions: ::prost::alloc::vec::Vec<ExtensionFile>,
 }
 /// Strings have the syntax of the flags of machinectl rollout start. A number that is 0 selects that command's default.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1248,6 +1259,13 @@ pub struct Rollout {
     /// Whether the rollout rotates CAs and keys instead of upgrading. steps then lists the passes.
     #[prost(bool, tag = "17")]
     pub rotates_keys: bool,
+    /// The IDs of the extension builds that the rollout delivers, by name. Builds that no machine's config names are left
+    /// out.
+    #[prost(map = "string, string", tag = "18")]
+    pub extensions: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutMachine {
@@ -1539,6 +1557,112 @@ pub struct DeleteTokenRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTokenResponse {}
+/// One build of an extension.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtensionFile {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    /// The level of the OS images that this build fits.
+    #[prost(string, tag = "3")]
+    pub level: ::prost::alloc::string::String,
+    /// The hexadecimal SHA-256 of the manifest.
+    #[prost(string, tag = "4")]
+    pub id: ::prost::alloc::string::String,
+    /// The size of the image.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// When an operator last sent this build to the cluster.
+    #[prost(int64, tag = "6")]
+    pub received_ms: i64,
+}
+/// The extensions of a machine. Each map has the ID of a build by the extension's name.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtensionStatus {
+    /// The level of the running OS image.
+    #[prost(string, tag = "1")]
+    pub level: ::prost::alloc::string::String,
+    /// The names in the config.
+    #[prost(string, repeated, tag = "2")]
+    pub wanted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The builds that are merged over /usr.
+    #[prost(map = "string, string", tag = "3")]
+    pub active: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The builds for the next reboot. A name is missing if the machine has no build of it for this level.
+    #[prost(map = "string, string", tag = "4")]
+    pub next: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the active builds have yet to pass their health checks.
+    #[prost(bool, tag = "5")]
+    pub on_trial: bool,
+    /// The last set of builds that failed. failure has the reason, and is empty if no set has failed.
+    #[prost(map = "string, string", tag = "6")]
+    pub failed: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(string, tag = "7")]
+    pub failure: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListExtensionsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListExtensionsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<ExtensionStatus>,
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<ExtensionFile>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtensionHeader {
+    /// The files of the same names in the extension file.
+    #[prost(bytes = "vec", tag = "1")]
+    pub manifest: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub manifest_signatures: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "4")]
+    pub keys_signatures: ::prost::alloc::vec::Vec<u8>,
+    /// Prefer this build from the next reboot on. Otherwise a control plane only keeps it for other machines.
+    #[prost(bool, tag = "5")]
+    pub activate: bool,
+    /// Verify the signature and the free space, and store nothing.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtensionPart {
+    #[prost(oneof = "extension_part::Part", tags = "1, 2")]
+    pub part: ::core::option::Option<extension_part::Part>,
+}
+/// Nested message and enum types in `ExtensionPart`.
+pub mod extension_part {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Part {
+        #[prost(message, tag = "1")]
+        Header(super::ExtensionHeader),
+        #[prost(bytes, tag = "2")]
+        Blob(::prost::alloc::vec::Vec<u8>),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutExtensionResponse {
+    /// At 100 the extension is stored.
+    #[prost(uint32, tag = "1")]
+    pub percent: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetExtensionRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ApplyMode {
@@ -6445,6 +6569,490 @@ pub mod rollout_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "machine.v1.RolloutService";
     impl<T> tonic::server::NamedService for RolloutServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod extension_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Stores system extensions on a machine, and serves them to the cluster's other machines.
+    #[derive(Debug, Clone)]
+    pub struct ExtensionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ExtensionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ExtensionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ExtensionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ExtensionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the stored extension files, and reports which of them the machine uses.
+        pub async fn list_extensions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListExtensionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExtensionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.ExtensionService/ListExtensions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.ExtensionService", "ListExtensions"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Verifies and stores an extension. Send the header first, then the image. Send no image if the machine already has
+        /// the file.
+        pub async fn put_extension(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ExtensionPart>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PutExtensionResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.ExtensionService/PutExtension",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.ExtensionService", "PutExtension"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Streams a stored extension in the format of PutExtension. Machines fetch their extensions from control planes with
+        /// this call. Returns NOT_FOUND if this machine does not have the file.
+        pub async fn get_extension(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetExtensionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ExtensionPart>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.ExtensionService/GetExtension",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.ExtensionService", "GetExtension"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod extension_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ExtensionServiceServer.
+    #[async_trait]
+    pub trait ExtensionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the stored extension files, and reports which of them the machine uses.
+        async fn list_extensions(
+            &self,
+            request: tonic::Request<super::ListExtensionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExtensionsResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the PutExtension method.
+        type PutExtensionStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::PutExtensionResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Verifies and stores an extension. Send the header first, then the image. Send no image if the machine already has
+        /// the file.
+        async fn put_extension(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ExtensionPart>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::PutExtensionStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the GetExtension method.
+        type GetExtensionStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ExtensionPart, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams a stored extension in the format of PutExtension. Machines fetch their extensions from control planes with
+        /// this call. Returns NOT_FOUND if this machine does not have the file.
+        async fn get_extension(
+            &self,
+            request: tonic::Request<super::GetExtensionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::GetExtensionStream>,
+            tonic::Status,
+        >;
+    }
+    /// Stores system extensions on a machine, and serves them to the cluster's other machines.
+    #[derive(Debug)]
+    pub struct ExtensionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ExtensionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ExtensionServiceServer<T>
+    where
+        T: ExtensionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/machine.v1.ExtensionService/ListExtensions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListExtensionsSvc<T: ExtensionService>(pub Arc<T>);
+                    impl<
+                        T: ExtensionService,
+                    > tonic::server::UnaryService<super::ListExtensionsRequest>
+                    for ListExtensionsSvc<T> {
+                        type Response = super::ListExtensionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListExtensionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExtensionService>::list_extensions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListExtensionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.ExtensionService/PutExtension" => {
+                    #[allow(non_camel_case_types)]
+                    struct PutExtensionSvc<T: ExtensionService>(pub Arc<T>);
+                    impl<
+                        T: ExtensionService,
+                    > tonic::server::StreamingService<super::ExtensionPart>
+                    for PutExtensionSvc<T> {
+                        type Response = super::PutExtensionResponse;
+                        type ResponseStream = T::PutExtensionStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ExtensionPart>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExtensionService>::put_extension(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PutExtensionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.ExtensionService/GetExtension" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetExtensionSvc<T: ExtensionService>(pub Arc<T>);
+                    impl<
+                        T: ExtensionService,
+                    > tonic::server::ServerStreamingService<super::GetExtensionRequest>
+                    for GetExtensionSvc<T> {
+                        type Response = super::ExtensionPart;
+                        type ResponseStream = T::GetExtensionStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetExtensionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExtensionService>::get_extension(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetExtensionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ExtensionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "machine.v1.ExtensionService";
+    impl<T> tonic::server::NamedService for ExtensionServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -1,7 +1,7 @@
 //! Generates `docs/api-reference.md` from the protobuf definitions and their comments.
 
 use prost_types::field_descriptor_proto::Label;
-use prost_types::{FieldDescriptorProto, FileDescriptorProto};
+use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 
 const INTRODUCTION: &str = "\
 # gRPC API reference
@@ -44,6 +44,23 @@ fn field_type(field: &FieldDescriptorProto) -> String {
         (_, true, _) => format!("optional {name}"),
         (_, _, Some(_)) => format!("{name} (oneof)"),
         _ => name,
+    }
+}
+
+/// Like [`field_type`], but shows a map as such, and not as a list of its generated entry type.
+fn field_type_in(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
+    let is_entry = |nested: &&DescriptorProto| {
+        field
+            .type_name()
+            .ends_with(&format!(".{}.{}", message.name(), nested.name()))
+    };
+    match message.nested_type.iter().find(is_entry) {
+        Some(entry) => format!(
+            "map of {} by {}",
+            field_type(&entry.field[1]),
+            field_type(&entry.field[0])
+        ),
+        None => field_type(field),
     }
 }
 
@@ -91,13 +108,20 @@ pub fn page(file: &FileDescriptorProto) -> String {
     }
     page += "\n## Types\n";
     for (message, index) in file.message_type.iter().zip(0..) {
+        let is_map = |nested: &DescriptorProto| {
+            nested
+                .options
+                .as_ref()
+                .is_some_and(|options| options.map_entry())
+        };
         assert!(
-            message.nested_type.is_empty() && message.enum_type.is_empty(),
+            message.nested_type.iter().all(is_map) && message.enum_type.is_empty(),
             "the reference cannot show the types nested in {}",
             message.name()
         );
         let rows = message.field.iter();
-        let rows = rows.map(|field| format!("`{}` | {}", field.name(), field_type(field)));
+        let rows =
+            rows.map(|field| format!("`{}` | {}", field.name(), field_type_in(message, field)));
         page += &section(
             file,
             [MESSAGE, index],

@@ -29,7 +29,60 @@ openssl pkeyutl -sign -rawin -inkey "$2.key" -in "$1/manifest.json" -out "$1/man
 tar -C "$1" --format=ustar -cf "$1.release" manifest.json manifest.sig usr kernel.efi
 "#;
 
+/// A script that creates version `$2` of the extension `$1` for level `$3`, as `$1-$2.extension`.
+const EXTENSION: &str = r#"
+set -eu
+mkdir "$1-$2"
+cd "$1-$2"
+head -c 3000000 /dev/urandom >image
+sum=$(sha256sum <image | cut -d' ' -f1)
+cat >manifest.json <<END
+{"format": 1, "product": "machined-extension", "architecture": "x86-64", "name": "$1", "version": "$2", "level": "$3",
+ "image": {"bytes": 3000000, "sha256": "$sum", "hashOffset": 4096, "rootHash": "$sum"}}
+END
+openssl pkeyutl -sign -rawin -inkey ../owner.key -in manifest.json -out manifest.sig
+tar --format=ustar -cf "../$1-$2.extension" manifest.json manifest.sig image
+"#;
+
 impl Cluster {
+    /// Builds an extension that the key `owner` has signed, beside the releases. Returns its path.
+    pub fn extension(&self, name: &str, version: &str, level: &str) -> anyhow::Result<String> {
+        self.shell(EXTENSION, &[name, version, level])?;
+        Ok(format!(
+            "{}/{name}-{version}.extension",
+            self.home().display()
+        ))
+    }
+
+    /// Sets the extension level that an OS version reports on these machines.
+    pub fn set_extension_level(
+        &self,
+        names: &[&str],
+        version: &str,
+        level: &str,
+    ) -> anyhow::Result<()> {
+        names.iter().try_for_each(|name| {
+            let file = self
+                .home()
+                .join(name)
+                .join(format!("disk/slots/has-{version}"));
+            put(&file, &format!("SYSEXT_LEVEL={level}\n"))
+        })
+    }
+
+    /// Builds a release whose extensions have this level, and returns its path.
+    pub fn release_with_level(&self, version: &str, level: &str) -> anyhow::Result<String> {
+        self.shell(
+            RELEASE,
+            &[
+                version,
+                "owner",
+                &format!(r#""extensionLevel": "{level}","#),
+            ],
+        )?;
+        Ok(format!("{}/{version}.release", self.home().display()))
+    }
+
     /// Gives these machines A/B slots with version 1.0.0 running, and makes the configs trust the
     /// release key `owner`. Call this before powering them on.
     pub fn with_slots(&self, names: &[&str]) -> anyhow::Result<()> {

@@ -13,8 +13,8 @@ use crate::yaml::{SourcePosition, YamlNode, YamlValue};
 pub(super) const EXTENSION_PREFIX: &str = "x-";
 
 #[rustfmt::skip]
-pub(super) const TOP_LEVEL_FIELDS: [&str; 11] = [
-    "apiVersion", "kind", "name", "secrets", "release", "rollout", "config", "manifests", "files", "groups", "machines",
+pub(super) const TOP_LEVEL_FIELDS: [&str; 12] = [
+    "apiVersion", "kind", "name", "secrets", "release", "extensionFiles", "rollout", "config", "manifests", "files", "groups", "machines",
 ];
 pub(super) const MACHINE_FIELDS: [&str; 6] =
     ["role", "address", "nodeIP", "groups", "config", "state"];
@@ -127,6 +127,9 @@ impl FieldReader {
             let hint = match name {
                 "machine" | "cluster" if known.contains(&"config") => {
                     format!("put the {name} section of a machine config below config")
+                }
+                "extensions" if known.contains(&"config") => {
+                    "name extensions in machine.extensions below config, and list their files in the top-level field extensionFiles".to_owned()
                 }
                 _ => suggest(name, known, "valid fields"),
             };

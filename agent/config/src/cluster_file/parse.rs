@@ -63,6 +63,7 @@ impl ClusterDefinition {
         let name = fields.required(root, &top, "name", "set the cluster's name");
         let secrets = fields.optional(root, &top, "secrets");
         let rollout = parse_rollout(fields, root.get("rollout"));
+        let extension_files = fields.texts(root.get("extensionFiles"), &top.key("extensionFiles"));
         let release = parse_release(&mut collector, root.get("release"));
         let shared = collect_shared_patches(&mut collector, root);
         let machines = parse_machines(&mut collector, root, &shared);
@@ -73,6 +74,9 @@ impl ClusterDefinition {
             name: name.map(|(name, _)| name.to_owned()).unwrap_or_default(),
             secrets: secrets.map(|(name, _)| collector.resolve(name)),
             release,
+            extension_files: (extension_files.iter())
+                .map(|(name, _)| collector.resolve(name))
+                .collect(),
             rollout,
             machines,
             name_place: name.map_or(root.place, |(_, place)| place),

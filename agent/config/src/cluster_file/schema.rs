@@ -38,6 +38,7 @@ pub fn cluster_file_json_schema() -> Value {
             "name": text("The cluster's name: a lower-case RFC 1123 label."),
             "secrets": text("The cluster's secrets file, which may be encrypted with SOPS or age."),
             "release": release_schema(),
+            "extensionFiles": texts("Extension files, or directories that have them. The files beside a local release file are found automatically."),
             "rollout": rollout_schema(),
             "config": patches("The patches for all machines."),
             "manifests": texts("Files with Kubernetes objects that the control planes apply."),

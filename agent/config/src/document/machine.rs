@@ -43,7 +43,7 @@ pub(crate) struct MachineSection {
     /// CA certificates in PEM that all of the machine's components trust, in addition to the public CAs.
     #[serde(default, rename = "trustedCAs")]
     pub(crate) trusted_cas: Vec<String>,
-    /// Ed25519 public keys in PEM (`BEGIN PUBLIC KEY`) that may sign OS releases, in addition to the keys that the image trusts.
+    /// Ed25519 public keys in PEM (`BEGIN PUBLIC KEY`) that may sign OS releases and extensions, in addition to the keys that the image trusts.
     #[serde(default)]
     pub(crate) release_keys: Vec<String>,
     /// The HTTP proxy for containerd, the API server and the controller manager.
@@ -58,6 +58,10 @@ pub(crate) struct MachineSection {
     /// If a module is already loaded, new parameters apply at the next boot.
     #[serde(default)]
     pub(crate) kernel_modules: Vec<String>,
+    /// The names of the system extensions to merge over `/usr`, for example `intel-gpu`. A change takes effect with `machinectl reboot`.
+    /// The machine refuses to upgrade or roll back to an OS version for which it lacks one of them.
+    #[serde(default)]
+    pub(crate) extensions: Vec<String>,
     /// Extra kernel arguments, for example `intel_iommu=on`. They apply at the next boot. Arguments that the image depends on are refused.
     /// If the machine fails to boot with them three times, it boots without them.
     #[serde(default)]

@@ -16,6 +16,7 @@ mod duration;
 mod egress;
 mod embedded;
 mod etcd;
+mod extensions;
 mod fields;
 mod firewall;
 mod flag_tables;
@@ -60,6 +61,8 @@ pub use runtime::check_registry_host;
 pub use secrets::is_pem_certificate_and_key;
 pub(crate) use secrets::{SecretsValidationContext, validate as secrets};
 pub use volumes::RESERVED_POD_VOLUME_NAMES;
+
+pub use extensions::{MAX_EXTENSIONS, is_extension_name};
 
 use crate::document::MachineDocument;
 use crate::machine::MachineConfig;
@@ -194,6 +197,7 @@ pub(crate) fn validate_machine_config(
     );
     let hardware = HardwareSettings {
         kernel_arguments: machine.kernel_arguments,
+        extensions: extensions::validate(machine.extensions, &at.key("extensions"), report),
         udev_rules: machine.udev_rules,
         watchdog,
         swap: swap::validate(machine.swap, &at, &kubelet, version, report),

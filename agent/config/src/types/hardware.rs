@@ -1,4 +1,4 @@
-//! Hardware settings: kernel arguments, udev rules, the watchdog, swap and iSCSI.
+//! Hardware settings: kernel arguments, extensions, udev rules, the watchdog, swap and iSCSI.
 
 use std::time::Duration;
 
@@ -7,6 +7,8 @@ use std::time::Duration;
 pub struct HardwareSettings {
     /// Arguments that are appended to the kernel command line.
     pub kernel_arguments: Vec<String>,
+    /// The names of the system extensions, sorted.
+    pub extensions: Vec<String>,
     /// Extra udev rules, one rule per entry.
     pub udev_rules: Vec<String>,
     /// The watchdog timeout after which an unresponsive machine is rebooted. `None` disables the

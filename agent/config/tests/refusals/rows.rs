@@ -154,6 +154,25 @@ pub const ROWS: &[Row] = &[
         ],
     },
     Row {
+        settings: &["machine.extensions"],
+        component: "the boot loader, the kernel, the extensions' units",
+        immediately: "no effect before `machinectl reboot`; the condition `extension-missing` reports a name \
+         without a file",
+        after_boot: "if an extension cannot be merged, crashes the machine or breaks a check that passed \
+         before, the machine boots its previous extensions; the condition `extension-refused` reports this",
+        when_removed: "stays in effect until `machinectl reboot`, as `status` reports",
+        tests: &[
+            (
+                "agent/plan/src/extensions/tests.rs",
+                "failed_set_is_not_tried_again_until_it_changes",
+            ),
+            (
+                "qemu-tests/tests/long_extensions.rs",
+                "extension_that_crashes_the_kernel_is_rolled_back",
+            ),
+        ],
+    },
+    Row {
         settings: &["machine.kernelArguments"],
         component: "the boot loader, the kernel",
         immediately: "no effect: kernel arguments apply at the next boot",

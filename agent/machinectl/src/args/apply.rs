@@ -29,6 +29,9 @@ pub struct ApplyArgs {
     /// Cluster secrets file, if the machine config does not include the secrets.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
+    /// The extension files.
+    #[command(flatten)]
+    pub extensions: super::ExtensionFileArgs,
     /// When the config takes effect.
     #[arg(long, value_name = "MODE", default_value = "auto")]
     pub mode: ApplyModeArg,

@@ -18,6 +18,9 @@ pub struct InstallArgs {
     /// Cluster secrets file, if the machine config does not include the secrets.
     #[arg(long, value_name = "FILE", requires = "files", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
+    /// The extension files.
+    #[command(flatten)]
+    pub extensions: super::ExtensionFileArgs,
     /// Install disk, overriding machine.install.disk: a device path, or a selector such as serial=S64GNX0T,size=480GB. A disk with data is
     /// overwritten only if you select it by serial or wwn.
     #[arg(long, value_name = "DISK", requires = "files")]

@@ -55,8 +55,9 @@ pub struct RolloutWaitArgs {
 /// Arguments of `machinectl rollout start`.
 #[derive(Debug, Args)]
 pub struct StartRolloutArgs {
-    /// Release file or URL. Omit it to keep the OS version and upgrade only Kubernetes or etcd.
-    #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath, required_unless_present_any = ["kubernetes", "etcd"])]
+    /// Release file or URL. Extension files in the same directory are sent to the machines that need them. Omit the release to keep the
+    /// OS version and upgrade only Kubernetes, etcd or extensions.
+    #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath, required_unless_present_any = ["kubernetes", "etcd", "extension"])]
     pub release: Option<PathBuf>,
     /// Then upgrade Kubernetes to this minor version, such as v1.37, one minor version at a time. This cannot be undone.
     #[arg(long, value_name = "MINOR", value_parser = |text: &str| parse_minor_version(VersionedComponent::ApiServer, text))]
@@ -67,6 +68,9 @@ pub struct StartRolloutArgs {
     /// Expected SHA-256 of the release file. Required with a URL.
     #[arg(long, value_name = "SHA256", requires = "release")]
     pub digest: Option<String>,
+    /// The extension files.
+    #[command(flatten)]
+    pub extensions: super::ExtensionFileArgs,
     /// Run the preflight checks and show the order of the machines, without starting the rollout.
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,

@@ -11,12 +11,15 @@ use crate::time::parse_duration;
 /// Arguments of `machinectl upgrade`.
 #[derive(Debug, Clone, Args)]
 pub struct UpgradeArgs {
-    /// Release file or URL.
+    /// Release file or URL. Extension files in the same directory are sent to the machines that need them.
     #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath)]
     pub release: PathBuf,
     /// Expected SHA-256 of the release file. Required with a URL.
     #[arg(long, value_name = "SHA256")]
     pub digest: Option<String>,
+    /// The extension files.
+    #[command(flatten)]
+    pub extensions: super::ExtensionFileArgs,
     /// Confirm that the release may be older than the running version. Without this, a downgrade prints a warning.
     #[arg(long)]
     pub downgrade: bool,

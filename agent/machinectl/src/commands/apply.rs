@@ -11,6 +11,7 @@ use machine_pki::code::EnrolmentCode;
 use machined_proto::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
 use serde_json::{Value, json};
 
+use super::extension::delivery::Delivery;
 use crate::args::{ApplyArgs, ApplyModeArg, GlobalArgs};
 use crate::client::ClientTimeouts;
 use crate::documents::{self, ConfigDocument};
@@ -39,8 +40,9 @@ struct ApplyConfigResult {
 /// Runs `machinectl apply-config`.
 pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Failure> {
     let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
+    let delivery = &Delivery::open(&args.extensions, &documents)?;
     if let Some(code) = &args.code {
-        let outcomes = vec![enrol_with_code(common, &args, documents, code).await?];
+        let outcomes = vec![enrol_with_code(common, &args, documents, delivery, code).await?];
         print_results(&args, &outcomes, &[])?;
         return fleet::report_failures(outcomes);
     }
@@ -55,7 +57,7 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
             let (target, document) = document.ok_or_else(|| {
                 Failure::failed("none of the config files to apply matches the target machine")
             })?;
-            apply_to_machine(session, target, document, args).await
+            apply_to_machine(session, target, document, delivery, args).await
         }
     };
     if args.mode == ApplyModeArg::Try && args.wait && !args.at_once && targets.len() > 1 {
@@ -177,6 +179,7 @@ async fn apply_to_machine(
     session: &Session,
     target: &Target,
     document: &ConfigDocument,
+    delivery: &Delivery,
     args: &ApplyArgs,
 ) -> Result<ApplyConfigResult, Failure> {
     let connection = session.connect(target).await?;
@@ -198,7 +201,23 @@ async fn apply_to_machine(
     };
     // The machine closes this connection when it leaves maintenance mode.
     drop(connection);
+    send_extensions(session, target, document, delivery, args).await?;
     wait_if_requested(session, target, args, response, enrolled).await
+}
+
+/// Runs after the config is accepted, because the config may bring the key that has signed the files.
+async fn send_extensions(
+    session: &Session,
+    target: &Target,
+    document: &ConfigDocument,
+    delivery: &Delivery,
+    args: &ApplyArgs,
+) -> Result<(), Failure> {
+    if args.dry_run {
+        return Ok(());
+    }
+    let timeout = args.timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT);
+    Box::pin(delivery.send_for_config(session, target, &document.bundle.config, timeout)).await
 }
 
 /// Rejects `--mode try` and `--mode staged` for a machine's first config, because there is no
@@ -260,10 +279,10 @@ async fn enrol_with_code(
     common: &GlobalArgs,
     args: &ApplyArgs,
     documents: Vec<ConfigDocument>,
+    delivery: &Delivery,
     code: &str,
 ) -> Result<MachineOutcome<ApplyConfigResult>, Failure> {
-    // Enrolment by code needs no client certificate, so the context is optional.
-    let session = Session::open(common);
+    let session = delivery.session_for_enrolment_by_code(common)?;
     let context_nodes = session
         .as_ref()
         .map_or(&[][..], |session| session.context.nodes.as_slice());
@@ -287,7 +306,10 @@ async fn enrol_with_code(
         ..Default::default()
     };
     let result = match session {
-        Ok(session) => wait_if_requested(&session, &target, args, response, true).await,
+        Ok(session) => match send_extensions(&session, &target, document, delivery, args).await {
+            Ok(()) => wait_if_requested(&session, &target, args, response, true).await,
+            Err(failure) => Err(failure),
+        },
         Err(failure) if args.wait => Err(failure),
         Err(_) => Ok(ApplyConfigResult {
             enrolled: true,

@@ -8,6 +8,7 @@ mod apply;
 mod compare;
 mod enrol;
 mod execute;
+mod extensions;
 mod observed;
 mod plan;
 mod report;
@@ -21,6 +22,7 @@ use machine_plan::minor_versions::VersionedComponent;
 
 pub(super) use apply::apply;
 
+use super::extension::delivery::Delivery;
 use crate::args::{ClusterPlanArgs, DiffClusterArgs, GlobalArgs};
 use crate::client::ApiConnection;
 use crate::cluster_file::{self, ClusterFile};
@@ -64,6 +66,7 @@ struct ManagedCluster {
     selected: Option<BTreeSet<String>>,
     /// The addresses from `-n NAME=ADDRESS`, at which machines are until their config has changed.
     old_addresses: HashMap<String, Target>,
+    extensions: Delivery,
     warnings: Vec<String>,
 }
 
@@ -122,6 +125,7 @@ impl ManagedCluster {
             session: Session::from_context(context, session::timeouts_from_args(common)),
             selected: (!selected.is_empty()).then_some(selected),
             old_addresses,
+            extensions: extensions::open_files(&file)?,
             warnings,
             file,
         })
@@ -144,6 +148,9 @@ impl ManagedCluster {
             replace: args.replace.iter().cloned().collect(),
             reboot: args.reboot,
             can_read_codes,
+            extension_files: (self.extensions.files.iter())
+                .map(|file| (file.build.name.clone(), file.build.level.clone()))
+                .collect(),
         }
     }
 

@@ -12,6 +12,7 @@ use machined_proto::v1::{DiskSelector, InstallPlan, InstallRequest};
 use serde_json::{Value, json};
 
 use super::apply::{check_hostname_matches, match_configs_to_machines, read_enrolment_code};
+use super::extension::delivery::Delivery;
 use crate::args::{GlobalArgs, InstallArgs};
 use crate::client::ApiConnection;
 use crate::documents::{self, ConfigDocument};
@@ -33,11 +34,17 @@ pub(super) struct InstallOutcome {
 pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Failure> {
     let disk = args.disk.as_deref().map(parse_disk_selector).transpose()?;
     let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
+    let delivery = &Delivery::open(&args.extensions, &documents)?;
     let (args, disk) = (&args, &disk);
     let outcomes = if let Some(code) = &args.code {
-        vec![Box::pin(install_with_code(common, args, documents, disk, code)).await?]
+        vec![
+            Box::pin(install_with_code(
+                common, args, documents, delivery, disk, code,
+            ))
+            .await?,
+        ]
     } else if let Some(folder) = &args.consoles {
-        install_from_consoles(common, args, documents, disk, folder).await?
+        install_from_consoles(common, args, documents, delivery, disk, folder).await?
     } else {
         let session = &Session::open(common)?;
         let pairs: &Vec<(Target, Option<ConfigDocument>)> = &if documents.is_empty() {
@@ -58,7 +65,14 @@ pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Fa
             let document = pairs.iter().find(|(other, _)| *other == target);
             let document = document.and_then(|(_, document)| document.as_ref());
             let link = session.connect_allow_unconfigured(&target).await?;
-            install_machine(Some(session), &link, document, disk.clone(), args).await
+            install_machine(
+                Some((session, delivery)),
+                &link,
+                document,
+                disk.clone(),
+                args,
+            )
+            .await
         })
         .await
     };
@@ -71,6 +85,7 @@ async fn install_from_consoles(
     common: &GlobalArgs,
     args: &InstallArgs,
     documents: Vec<ConfigDocument>,
+    delivery: &Delivery,
     disk: &Option<DiskSelector>,
     folder: &Path,
 ) -> Result<Vec<MachineOutcome<InstallOutcome>>, Failure> {
@@ -82,14 +97,14 @@ async fn install_from_consoles(
             "use either --consoles, or -n with the machine's enrolment code in --code",
         ));
     }
-    let session = Session::open(common).ok();
+    let session = delivery.session_for_enrolment_by_code(common)?.ok();
     let mut waiting = Vec::new();
     for document in documents {
         let (target, code) =
             consoles::read_address_and_enrolment_code(folder, &document.hostname())?;
         waiting.push((target, code, document));
     }
-    let (session, waiting) = (session.as_ref(), &waiting);
+    let (session, waiting) = (session.as_ref().zip(Some(delivery)), &waiting);
     let targets = waiting.iter().map(|(target, ..)| target.clone()).collect();
     let limits = session::timeouts_from_args(common);
     let outcomes = fleet::run_concurrently(targets, |target| async move {
@@ -109,11 +124,11 @@ async fn install_with_code(
     common: &GlobalArgs,
     args: &InstallArgs,
     mut documents: Vec<ConfigDocument>,
+    delivery: &Delivery,
     disk: &Option<DiskSelector>,
     code: &str,
 ) -> Result<MachineOutcome<InstallOutcome>, Failure> {
-    // An enrolment code needs no client certificate, so a context is optional.
-    let session = Session::open(common);
+    let session = delivery.session_for_enrolment_by_code(common)?;
     let context_nodes = session
         .as_ref()
         .map_or(&[][..], |session| session.context.nodes.as_slice());
@@ -131,7 +146,7 @@ async fn install_with_code(
     let link =
         enrol::connect_with_code(&target, &code, session::timeouts_from_args(common)).await?;
     let result = install_machine(
-        session.as_ref().ok(),
+        session.as_ref().ok().zip(Some(delivery)),
         &link,
         document.as_ref(),
         disk.clone(),
@@ -158,8 +173,9 @@ pub(super) async fn runs_from_installer_image(link: &ApiConnection) -> Result<bo
     link.with_call_timeout("install", list_disks).await
 }
 
+/// Installs one machine. Without a session, returns as soon as the machine reboots from its disk.
 pub(super) async fn install_machine(
-    session: Option<&Session>,
+    session: Option<(&Session, &Delivery)>,
     link: &ApiConnection,
     document: Option<&ConfigDocument>,
     disk: Option<DiskSelector>,
@@ -236,7 +252,11 @@ pub(super) async fn install_machine(
         }
         Some(_) => "installed, restarts from its disk",
     };
-    if let (true, Some(session)) = (args.wait, session) {
+    if let (false, Some((session, delivery)), Some(document)) = (args.dry_run, session, document) {
+        Box::pin(delivery.send_for_config(session, target, &document.bundle.config, args.timeout))
+            .await?;
+    }
+    if let (true, Some((session, _))) = (args.wait, session) {
         let reached = wait::until_goal(session, target, WaitGoal::Applied(1), args.timeout).await?;
         let result = match reached {
             WaitOutcome::NeedsBootstrap => "in effect; the cluster waits for: machinectl bootstrap",

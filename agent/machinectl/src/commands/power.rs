@@ -3,10 +3,13 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use machined_proto::v1::{CancelOrderRequest, RebootRequest, ShutdownRequest};
+use machined_proto::v1::{
+    CancelOrderRequest, ExtensionStatus, RebootRequest, ShutdownRequest, StatusRequest,
+};
 
-use super::drain;
+use super::{drain, extension};
 use crate::args::{DrainAndForceArgs, GlobalArgs, RebootArgs, ShutdownArgs};
+use crate::client::ApiConnection;
 use crate::command;
 use crate::failure::Failure;
 use crate::files;
@@ -66,14 +69,32 @@ pub(super) async fn reboot_and_wait(session: &Session, target: &Target) -> Resul
     waited.map(drop)
 }
 
-/// Requests a reboot and returns the ID of the machine's current boot.
+/// A machine's state before its reboot.
+struct BeforeReboot {
+    boot_id: String,
+    /// Whether the reboot is to change the machine's extensions.
+    changes_extensions: bool,
+}
+
+async fn extension_status(link: &ApiConnection) -> Result<ExtensionStatus, Failure> {
+    let mut client = link.machine_client();
+    let status = link
+        .await_response("status", client.status(StatusRequest {}))
+        .await?;
+    Ok(status.extensions.unwrap_or_default())
+}
+
 async fn request_reboot(
     session: &Session,
     target: &Target,
     args: DrainAndForceArgs,
-) -> Result<String, Failure> {
+) -> Result<BeforeReboot, Failure> {
     let link = session.connect(target).await?;
-    let boot = wait::fetch_boot_id(&link).await?;
+    let boot_id = wait::fetch_boot_id(&link).await?;
+    // A machine that cannot report its status must still reboot.
+    let changes_extensions = extension_status(&link)
+        .await
+        .is_ok_and(|status| status.next != status.active && extension::refusal(&status).is_none());
     let request = RebootRequest {
         drain_seconds: args.drain.drain_timeout_seconds(),
         budget_seconds: args.drain.disruption_budget_timeout_seconds(),
@@ -82,20 +103,42 @@ async fn request_reboot(
     };
     link.await_response("reboot", link.machine_client().reboot(request))
         .await?;
-    Ok(boot)
+    Ok(BeforeReboot {
+        boot_id,
+        changes_extensions,
+    })
 }
 
 async fn wait_for_reboot(
     session: &Session,
     target: &Target,
-    before: &str,
+    before: &BeforeReboot,
     down: &Cell<bool>,
     timeout: Duration,
 ) -> Result<Duration, Failure> {
     let started = Instant::now();
     let mut progress = ProgressPrinter::new(target.label());
     progress.print_if_changed("reboot", "requested");
-    wait::until_rebooted_and_ready(session, target, before, down, timeout, &mut progress).await?;
+    wait::until_rebooted_and_ready(
+        session,
+        target,
+        &before.boot_id,
+        down,
+        timeout,
+        &mut progress,
+    )
+    .await?;
+    if before.changes_extensions {
+        let status = extension_status(&session.connect(target).await?).await?;
+        if let Some(why) = extension::refusal(&status) {
+            return Err(Failure::failed(format!(
+                "{target}: the machine rolled back to its previous extensions: {why}"
+            ))
+            .with_next_step(
+                "send another build of the extension, or remove its name from machine.extensions",
+            ));
+        }
+    }
     Ok(started.elapsed())
 }
 

@@ -2,6 +2,7 @@
 //! out the upgrade without the CLI.
 
 pub(crate) mod display;
+mod extensions;
 
 use machine_plan::api_states::RolloutMachineState;
 use machine_plan::release::OsVersion;
@@ -324,9 +325,7 @@ fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> Roll
     RolloutOrder {
         release: Some(UpgradeWish {
             dry_run: args.dry_run,
-            ..release
-                .map(|release| release.metadata.clone())
-                .unwrap_or_default()
+            ..release.map(ReleaseFile::metadata).unwrap_or_default()
         }),
         options: Some(RolloutOptions {
             max_unavailable: args.max_unavailable.to_string(),
@@ -344,6 +343,7 @@ fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> Roll
         retry: args.retry,
         kubernetes: args.kubernetes.clone().unwrap_or_default(),
         etcd: args.etcd.clone().unwrap_or_default(),
+        extensions: Vec::new(),
     }
 }
 
@@ -379,14 +379,24 @@ async fn start(
     }
     let last = cluster
         .call_any(async |link| {
-            send_start_request(link, build_request(args, release), release).await
+            let request = build_request(args, release);
+            Box::pin(extensions::start_with_extensions(
+                link,
+                request,
+                release,
+                &args.extensions,
+            ))
+            .await
         })
         .await?;
     let Some(rollout) = last.rollout else {
         let message = format!(
             "nothing was changed, because {}:\n  {}",
             release.map_or_else(
-                || "Kubernetes or etcd cannot be upgraded".to_owned(),
+                || match args.extensions.paths[..] {
+                    [] => "Kubernetes or etcd cannot be upgraded".to_owned(),
+                    _ => "the extensions cannot be rolled out".to_owned(),
+                },
                 |release| format!("version {} cannot be rolled out", release.version)
             ),
             last.refused.join("\n  ")

@@ -87,7 +87,7 @@ async fn start_and_finish(
         );
         require_done(&cluster.control_planes.follow(rollout, args.follow).await?)?;
     }
-    finish::retire_old_keys(cluster, holders, local, args).await
+    Box::pin(finish::retire_old_keys(cluster, holders, local, args)).await
 }
 
 /// Whether the Kubernetes issue pass may follow the trust pass at once. Without a cross certificate,
@@ -145,7 +145,7 @@ pub(super) async fn finish(common: &GlobalArgs, args: &RotateKeysArgs) -> Result
         local.edited_files()?;
         return files::print_to_stdout(&display::format_dry_run(&planned, &[]));
     }
-    finish::retire_old_keys(cluster, &holders, &local, args).await
+    Box::pin(finish::retire_old_keys(cluster, &holders, &local, args)).await
 }
 
 /// Runs `rotate advance`.

@@ -17,6 +17,8 @@ use machined_proto::v1::{
 };
 
 use super::drain;
+use super::extension::delivery::{self, Needs, Transfer};
+use super::extension::file::ExtensionFiles;
 use crate::args::{DrainAndForceArgs, GlobalArgs, UpgradeArgs};
 use crate::client::ApiConnection;
 use crate::command;
@@ -59,6 +61,7 @@ struct SwitchResult {
 /// Upgrades the named machines to a release.
 pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Failure> {
     let release = &ReleaseFile::open(&args.release, args.digest.as_deref())?;
+    let extensions = &ExtensionFiles::for_release(&args.extensions.paths, release)?;
     let session = &Session::open(common)?;
     let version = release.version.as_str();
     let queried = fleet::run_concurrently(
@@ -67,10 +70,16 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
             let link = session.connect(&target).await?;
             let mut queried = query_candidate(&link).await?;
             if queried.system.running != version {
-                let options = UpgradeWish {
+                let mut options = UpgradeWish {
                     dry_run: true,
-                    ..release.metadata.clone()
+                    ..release.metadata()
                 };
+                for transfer in extension_transfers(&link, release, extensions).await? {
+                    transfer.send(&link, true).await?;
+                    options
+                        .coming_extensions
+                        .extend(transfer.activate.then(|| transfer.file.build.clone()));
+                }
                 queried.blockers = run_preflight_checks(&link, options).await?;
             }
             Ok(queried)
@@ -127,6 +136,11 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
         return files::print_to_stdout(&format_table(&["NODE", "RESULT"], rows));
     }
     let targets = upgrade_order(rest);
+    if !args.extensions.paths.is_empty() && !up_to_date.is_empty() {
+        crate::tell!(
+            "warning: machines that already run version {version} get no extensions from this command; use machinectl extension push"
+        );
+    }
     if targets.is_empty() {
         return files::print_to_stdout(&format!(
             "all selected machines already run version {version}\n"
@@ -135,7 +149,7 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
     // Stage the release on all machines in parallel while they keep running. No machine reboots
     // until every machine has it.
     let prepared = fleet::run_concurrently(targets, |target| async move {
-        stage_release(session, &target, release).await
+        stage_release(session, &target, release, extensions).await
     })
     .await;
     if prepared.iter().any(|outcome| outcome.result.is_err()) {
@@ -157,6 +171,9 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
     let mut resume_command = command!("machinectl upgrade {}", args.release.display());
     if let Some(digest) = &args.digest {
         resume_command.push_str(&command!(" --digest {}", digest));
+    }
+    for path in &args.extensions.paths {
+        resume_command.push_str(&command!(" --extension {}", path.display()));
     }
     report_results(session, done.await, "upgraded", resume_command, args.power)
 }
@@ -235,14 +252,43 @@ fn upgrade_order(outcomes: Vec<MachineOutcome<UpgradeCandidate>>) -> Vec<Target>
     targets.into_iter().map(|(_, target)| target).collect()
 }
 
-/// Uploads the release and stages it in the machine's inactive slot.
+/// Returns the extension files that a machine needs for a release. A control plane also gets the new
+/// builds of the extensions that it keeps for other machines.
+async fn extension_transfers<'a>(
+    link: &ApiConnection,
+    release: &ReleaseFile,
+    files: &'a ExtensionFiles,
+) -> Result<Vec<Transfer<'a>>, Failure> {
+    if files.is_empty() {
+        return Ok(Vec::new());
+    }
+    let listed = delivery::list(link).await?;
+    let Some(status) = &listed.status else {
+        return Ok(Vec::new());
+    };
+    let kept = listed.files.iter().map(|file| file.name.clone()).collect();
+    let shared = super::extension::is_control_plane(link)
+        .await?
+        .then_some(&kept);
+    Ok(Needs {
+        wanted: &status.wanted,
+        shared,
+    }
+    .transfers(files, &listed, &release.extension_level))
+}
+
+/// Uploads the release and its extensions, and stages the release in the machine's inactive slot.
 async fn stage_release(
     session: &Session,
     target: &Target,
     release: &ReleaseFile,
+    extensions: &ExtensionFiles,
 ) -> Result<(), Failure> {
     let mut progress = ProgressPrinter::new(target.label());
     let link = session.connect(target).await?;
+    for transfer in extension_transfers(&link, release, extensions).await? {
+        transfer.send(&link, false).await?;
+    }
     let to_failure = |status: tonic::Status| link.grpc_status_to_failure("upgrade", &status);
     let call = link
         .machine_client()

@@ -66,6 +66,8 @@ pub enum RequiredAccess {
     Machine,
     /// A certificate with this role or a higher role.
     Role(CallerRole),
+    /// The certificate of one of the cluster's machines, or one with this role or a higher role.
+    MachineOrRole(CallerRole),
 }
 
 const READER: RequiredAccess = RequiredAccess::Role(CallerRole::Reader);
@@ -106,6 +108,14 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.RolloutService/GetRollout", READER),
     ("/machine.v1.RaidService/GetRaidStatus", READER),
     ("/machine.v1.KeyRotationService/GetKeyRotation", READER),
+    (
+        "/machine.v1.ExtensionService/ListExtensions",
+        RequiredAccess::MachineOrRole(CallerRole::Reader),
+    ),
+    (
+        "/machine.v1.ExtensionService/GetExtension",
+        RequiredAccess::MachineOrRole(CallerRole::Admin),
+    ),
     ("/metrics", READER),
     ("/metrics/etcd", READER),
     ("/machine.v1.MachineService/Logs", OPERATOR),
@@ -136,17 +146,27 @@ pub fn authorize_method_call(peer: Option<&Peer>, path: &str) -> Result<(), Stat
     })?;
     match (required_access(path), identity.role) {
         (RequiredAccess::Authenticated, _) => Ok(()),
-        (RequiredAccess::Machine, _) if identity.machine.is_some() => Ok(()),
+        (RequiredAccess::Machine | RequiredAccess::MachineOrRole(_), _)
+            if identity.machine.is_some() =>
+        {
+            Ok(())
+        }
         (RequiredAccess::Machine, _) => Err(Status::permission_denied(format!(
             "only machines of the cluster may make this call, and {} is not a machine",
             identity.name
         ))),
-        (RequiredAccess::Role(needed), Some(role)) if role >= needed => Ok(()),
-        (RequiredAccess::Role(needed), role) => Err(Status::permission_denied(format!(
-            "this call requires the {needed} role; the role of {} is {}",
-            identity.name,
-            role.map_or("none", CallerRole::as_str)
-        ))),
+        (RequiredAccess::Role(needed) | RequiredAccess::MachineOrRole(needed), Some(role))
+            if role >= needed =>
+        {
+            Ok(())
+        }
+        (RequiredAccess::Role(needed) | RequiredAccess::MachineOrRole(needed), role) => {
+            Err(Status::permission_denied(format!(
+                "this call requires the {needed} role; the role of {} is {}",
+                identity.name,
+                role.map_or("none", CallerRole::as_str)
+            )))
+        }
     }
 }
 

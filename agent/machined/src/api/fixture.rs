@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use machine_node::extensions::ExtensionStore;
 use machine_node::host::journal::JournalReader;
 use machine_node::ledger::Ledger;
 use machine_node::node::operations::OperationStore;
@@ -77,6 +78,10 @@ pub(crate) async fn start_api_with_ledger(
         &directory.path().join("ledger"),
         Arc::new(|_, _| {}),
     );
+    let extensions = ExtensionStore::new(
+        &directory.path().join("extensions"),
+        &directory.path().join("run"),
+    );
     let parts = ApiContext {
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
@@ -87,7 +92,9 @@ pub(crate) async fn start_api_with_ledger(
             Arc::clone(&ledger),
             Arc::clone(&board),
             ReleaseCache::new(&directory.path().join("rollout")),
+            extensions.clone(),
         ),
+        extensions,
         audit,
         journal: JournalReader::with_journalctl_path(journal),
     };

@@ -166,6 +166,7 @@ impl KeyRotationService for KeyRotationApi {
         let goals = goals.map(|goal| parse_scope_and_pass(&goal.scope, &goal.pass));
         let goals = goals.collect::<Result<BTreeMap<_, _>, _>>()?;
         let rollout = RolloutRequest {
+            extensions: Default::default(),
             version: context.control.installed_versions().running,
             digest: String::new(),
             target_minors: TargetMinorVersions::default(),

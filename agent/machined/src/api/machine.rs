@@ -2,6 +2,7 @@
 
 mod digest_mask;
 mod etcd_member;
+mod extensions;
 mod minors;
 mod power;
 mod reset;
@@ -496,7 +497,7 @@ impl MachineService for MachineHandler {
         };
         let operation = power::build_operation(&peer, MachineOperationKind::Reboot, options)?;
         let operation = self
-            .submit_operation(AuditRecord::new(&peer, "Reboot"), operation)
+            .submit_with_pending_extensions(AuditRecord::new(&peer, "Reboot"), operation)
             .await?;
         Ok(Response::new(v1::RebootResponse { order: operation }))
     }
@@ -514,7 +515,7 @@ impl MachineService for MachineHandler {
         };
         let operation = power::build_operation(&peer, MachineOperationKind::Shutdown, options)?;
         let operation = self
-            .submit_operation(AuditRecord::new(&peer, "Shutdown"), operation)
+            .submit_with_pending_extensions(AuditRecord::new(&peer, "Shutdown"), operation)
             .await?;
         Ok(Response::new(v1::ShutdownResponse { order: operation }))
     }

@@ -15,6 +15,7 @@ mod document;
 pub mod enrolment;
 mod etcd;
 mod events;
+mod extensions;
 mod key_rotation;
 mod kubeconfig;
 mod limited;
@@ -33,6 +34,7 @@ mod validity;
 
 use std::sync::Arc;
 
+use machine_node::extensions::ExtensionStore;
 use machine_node::host::journal::JournalReader;
 use machine_node::ledger::Ledger;
 use machine_node::node::operations::OperationStore;
@@ -98,6 +100,8 @@ pub struct ApiContext {
     pub operations: Arc<OperationStore>,
     /// Starts, controls and reports cluster-wide rollouts.
     pub rollouts: RolloutController,
+    /// The system extensions on this machine.
+    pub extensions: ExtensionStore,
     /// The audit log, which records mutating calls.
     pub audit: AuditLog,
     /// The systemd journal, from which logs are read.

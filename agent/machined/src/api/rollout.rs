@@ -4,10 +4,14 @@ pub(super) mod messages;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use machine_node::extensions::build_to_proto;
 use machine_node::time::now_ms;
 use machine_plan::digest::digest;
+use machine_plan::extensions::{ExtensionSet, StoredExtension};
 use machine_plan::release::ReleaseManifest;
-use machine_plan::rollout::{RolloutControlCommand, RolloutRequest, TargetMinorVersions};
+use machine_plan::rollout::{
+    RolloutControlCommand, RolloutExtensions, RolloutRequest, TargetMinorVersions,
+};
 use machined_proto::v1;
 use machined_proto::v1::rollout_service_server::RolloutService;
 use machined_proto::v1::start_rollout_request::Part;
@@ -19,6 +23,9 @@ use super::audit::AuditRecord;
 use super::etcd::operations::UPLOAD_IDLE_TIMEOUT;
 use super::{ApiContext, peer_of, run_to_completion};
 use crate::rollout::requests::RolloutStartOutcome;
+
+/// The most extension builds in one rollout.
+const MAX_EXTENSIONS: usize = 256;
 
 pub(super) struct RolloutApi(pub ApiContext);
 
@@ -58,6 +65,36 @@ impl RolloutApi {
     }
 }
 
+/// Validates the builds of a rollout request. `level` is that of the rollout's OS version.
+fn rollout_extensions(
+    context: &ApiContext,
+    level: String,
+    files: &[v1::ExtensionFile],
+    dry_run: bool,
+) -> Result<RolloutExtensions, Status> {
+    let builds: ExtensionSet = files.iter().map(|file| (&file.name, &file.id)).collect();
+    if builds.0.len() != files.len() || files.len() > MAX_EXTENSIONS {
+        return Err(Status::invalid_argument(format!(
+            "a rollout takes up to {MAX_EXTENSIONS} extensions, each with a valid ID and a name of its own"
+        )));
+    }
+    for file in files {
+        let is_same = |build: StoredExtension| build.name == file.name && build.level == file.level;
+        let why = if file.level != level {
+            format!("is not built for the rollout's OS version, which has level {level}")
+        } else if !dry_run && !context.extensions.find(&file.id).is_some_and(is_same) {
+            "is not stored on this control plane: send it with PutExtension first".to_owned()
+        } else {
+            continue;
+        };
+        return Err(Status::failed_precondition(format!(
+            "the extension {} {why}",
+            file.name
+        )));
+    }
+    Ok(RolloutExtensions { level, builds })
+}
+
 #[tonic::async_trait]
 impl RolloutService for RolloutApi {
     type StartRolloutStream = BoxStream<'static, Result<v1::StartRolloutResponse, Status>>;
@@ -80,24 +117,39 @@ impl RolloutService for RolloutApi {
                 "the first message of the StartRollout stream must contain the rollout request",
             ));
         };
-        let head = start_request.release.unwrap_or_default();
+        let mut head = start_request.release.unwrap_or_default();
         let minors = messages::parse_target_minors(&start_request.kubernetes, &start_request.etcd)
             .map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let manifest =
-            if head.manifest.is_empty() && minors.last_upgrade_per_component().next().is_some() {
-                None
-            } else {
-                Some(
-                    ReleaseManifest::parse(&head.manifest)
-                        .map_err(|e| Status::failed_precondition(e.to_string()))?,
-                )
-            };
-        let version = manifest.as_ref().map_or_else(
-            || context.control.installed_versions().running,
-            |manifest| manifest.version,
-        );
+        let manifest = if head.manifest.is_empty()
+            && (minors.last_upgrade_per_component().next().is_some()
+                || !start_request.extensions.is_empty())
+        {
+            None
+        } else {
+            Some(
+                ReleaseManifest::parse(&head.manifest)
+                    .map_err(|e| Status::failed_precondition(e.to_string()))?,
+            )
+        };
+        let system = context.control.installed_versions();
+        let (version, level) = match &manifest {
+            Some(manifest) => (manifest.version, manifest.extension_level.clone()),
+            None => (system.running, system.level),
+        };
+        let extensions =
+            rollout_extensions(&context, level, &start_request.extensions, head.dry_run)?;
+        // The leader fills each machine's gaps from its own store.
+        let stored = context.extensions.list().into_iter();
+        let stored = stored.filter(|build| {
+            build.level == extensions.level && !extensions.builds.0.contains_key(&build.name)
+        });
+        head.coming_extensions = stored
+            .map(|build| build_to_proto(&build))
+            .chain(start_request.extensions)
+            .collect();
         let rollout_request = RolloutRequest {
             version,
+            extensions,
             digest: manifest
                 .as_ref()
                 .map(|_| digest(&head.manifest))

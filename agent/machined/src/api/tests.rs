@@ -1,5 +1,6 @@
 //! Tests the API of a configured machine over real TLS.
 
+mod extensions;
 mod key_rotation;
 mod limits;
 mod minors;

@@ -117,7 +117,7 @@ fn ensure_from_current_ca(
     Ok(())
 }
 
-async fn connect(
+pub(super) async fn connect(
     entry: &ConfigEntry,
     identity_file: &Path,
     at: (&str, u16),

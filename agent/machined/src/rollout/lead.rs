@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use machine_node::extensions::ExtensionStore;
 use machine_node::kube::KubeClient;
 use machine_node::time::now_ms;
 use machine_node::upgrade::rollout::record::{self, RecordError};
 use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
 use machine_plan::rollout::{
-    MachineAndNodeList, MachineProgress, RequestOutcome, Rollout, RolloutEffect,
+    MachineAndNodeList, MachineProgress, RequestOutcome, Rollout, RolloutEffect, RolloutExtensions,
     RolloutObservation, RolloutPassPlan, RolloutStep, RotationStep, plan_rollout_pass,
 };
 use tokio::time::timeout;
@@ -33,6 +34,14 @@ const ROTATION_GATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay before staging the release again on a machine where staging failed. The machine may
 /// still be writing a release from the previous leader.
 const STAGING_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The files that the leader sends to machines.
+#[derive(Clone)]
+struct RolloutFiles {
+    release: Option<(ReleaseCache, CachedRelease)>,
+    store: ExtensionStore,
+    extensions: RolloutExtensions,
+}
 
 /// The state that this control plane keeps while it leads one rollout.
 pub(super) struct RolloutLeaderState {
@@ -169,8 +178,12 @@ impl RolloutLeaderState {
         self.outcomes.clear();
 
         publish_changes(rollouts, before, &next.rollout);
-        let release = release.map(|release| (rollouts.release_cache.clone(), release));
-        self.execute_effects(machines, &next, release).await;
+        let files = RolloutFiles {
+            release: release.map(|release| (rollouts.release_cache.clone(), release)),
+            store: rollouts.extensions.clone(),
+            extensions: next.rollout.extensions.clone(),
+        };
+        self.execute_effects(machines, &next, files).await;
         Ok(())
     }
 
@@ -178,7 +191,7 @@ impl RolloutLeaderState {
         &mut self,
         machines: &RolloutClient,
         next: &RolloutPassPlan,
-        release: Option<(ReleaseCache, CachedRelease)>,
+        files: RolloutFiles,
     ) {
         let (rollout, mut requests) = (&next.rollout, Vec::new());
         for effect in &next.effects {
@@ -196,7 +209,7 @@ impl RolloutLeaderState {
                         machines.clone(),
                         machine.clone(),
                         step,
-                        release.clone(),
+                        files.clone(),
                         *generation,
                     );
                     self.preparing.insert(
@@ -254,14 +267,24 @@ async fn prepare_machine(
     machines: RolloutClient,
     machine: MachineProgress,
     step: RolloutStep,
-    release: Option<(ReleaseCache, CachedRelease)>,
+    files: RolloutFiles,
     generation: u64,
 ) -> RequestOutcome {
+    let RolloutFiles {
+        release,
+        store,
+        extensions,
+    } = files;
     let outcome = match (step, release) {
         (RolloutStep::OsUpgrade(_), Some((cache, release))) => {
-            machines
-                .stage_release(&machine, &cache, release, generation)
-                .await
+            match machines.send_extensions(&machine, &store, &release.extension_level, &extensions.builds).await {
+                Ok(()) => machines.stage_release(&machine, &cache, release, generation).await,
+                Err(outcome) => outcome,
+            }
+        }
+        (RolloutStep::Extensions(_), _) => {
+            let sent = machines.send_extensions(&machine, &store, &extensions.level, &extensions.builds);
+            sent.await.err().unwrap_or(RequestOutcome::Prepared(generation))
         }
         (RolloutStep::OsUpgrade(_), None) => RequestOutcome::TransientFailure(
             "cannot stage the OS release: the rollout leader does not have the release in its cache".to_owned(),
@@ -287,7 +310,9 @@ async fn start_action(
     rollout: &Rollout,
 ) -> RequestOutcome {
     match step {
-        RolloutStep::OsUpgrade(_) => machines.request_upgrade(machine, rollout).await,
+        RolloutStep::OsUpgrade(_) | RolloutStep::Extensions(_) => {
+            machines.request_upgrade(machine, rollout).await
+        }
         RolloutStep::KeyRotation(step) => machines.request_rotation_pass(machine, step).await,
         RolloutStep::MinorUpgrade(upgrade) => {
             machines

@@ -283,7 +283,7 @@ const DUPLICATE_BOOT_ENTRY: Test = test(
 
 /// The operations and boot changes, each with what must hold after a crash at any step, and its
 /// tests.
-const OPERATIONS: [(&str, &str, &[Test]); 18] = [
+const OPERATIONS: [(&str, &str, &[Test]); 20] = [
     (
         "reboot, shutdown",
         "killed: the operation resumes; power cut: the operation ends, and the machine does not reboot twice",
@@ -337,6 +337,22 @@ const OPERATIONS: [(&str, &str, &[Test]); 18] = [
         &[test(
             "agent/node/src/upgrade/release/write.rs",
             "running_system_stays_bootable_if_clearing_boot_entries_is_interrupted",
+        )],
+    ),
+    (
+        "store or delete an extension",
+        "the build is complete or absent",
+        &[test(
+            "agent/node/src/extensions/tests.rs",
+            "interrupted_transfer_or_deletion_leaves_a_build_complete_or_absent",
+        )],
+    ),
+    (
+        "boot another set of extensions",
+        "the old or the new set boots, and the old boot entry remains",
+        &[test(
+            "agent/node/src/extensions/tests.rs",
+            "interrupted_change_of_the_set_keeps_the_good_entry_and_its_kernel_arguments",
         )],
     ),
     (

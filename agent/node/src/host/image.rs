@@ -33,6 +33,16 @@ pub fn os_version() -> OsVersion {
     os_release_value(&os_release(), "IMAGE_VERSION")
 }
 
+/// Returns the level of the extensions that fit the running image. Empty for an older image.
+pub fn extension_level() -> String {
+    os_release_value(&os_release(), "SYSEXT_LEVEL")
+}
+
+/// Returns the serial number of the key list that this image was built with. Older lists are revoked.
+pub(crate) fn min_keys_serial() -> u32 {
+    os_release_value(&os_release(), "MACHINED_KEYS_SERIAL")
+}
+
 pub(crate) fn os_release() -> String {
     std::fs::read_to_string("/usr/lib/os-release").unwrap_or_default()
 }

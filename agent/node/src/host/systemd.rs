@@ -110,6 +110,12 @@ impl Systemd {
         .await
     }
 
+    /// Whether a unit is active. Unlike [`Self::unit_state`], this works for sockets, timers and targets too.
+    pub async fn is_active(&self, name: &str) -> bool {
+        let listed = self.list(&[name]).await.unwrap_or_default();
+        listed.iter().any(|unit| unit.active == "active")
+    }
+
     // Units that systemd does not know are omitted.
     async fn list(&self, names: &[&str]) -> zbus::Result<Vec<ListedUnit>> {
         let names = names.iter().map(|&name| name.to_owned()).collect();

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use machine_config::{WORKER_ROLE_LABEL, is_label_value};
+use machine_plan::extensions::MISSING_EXTENSION_TAINT;
 use machine_plan::observed::{NodeAddresses, ObservedNode, ObservedPeerNode, Probe};
 use machine_plan::render::{REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
@@ -177,6 +178,15 @@ impl NodeObject {
         let addresses = self.status.addresses.iter();
         let labels = &self.metadata.labels;
         let requested_role = self.metadata.annotations.get(WORKER_ROLE_ANNOTATION);
+        let wants_taint = self
+            .metadata
+            .annotations
+            .contains_key(MISSING_EXTENSION_TAINT);
+        let has_taint = self
+            .spec
+            .taints
+            .iter()
+            .any(|taint| taint.key == MISSING_EXTENSION_TAINT);
         ObservedPeerNode {
             name: self.metadata.name.clone(),
             control_plane: CONTROL_PLANE_LABELS
@@ -188,6 +198,7 @@ impl NodeObject {
                     _ => is_label_value(value) && labels.get(WORKER_ROLE_LABEL) != Some(value),
                 })
                 .cloned(),
+            requests_extension_taint: (wants_taint != has_taint).then_some(wants_taint),
             addresses: addresses
                 .filter(|a| a.kind == "InternalIP")
                 .filter_map(|a| a.address.parse().ok())

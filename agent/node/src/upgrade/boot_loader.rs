@@ -158,6 +158,7 @@ mod tests {
 
     fn boot_target(image: &str) -> BootTarget {
         BootTarget {
+            extensions: None,
             image: image.to_owned(),
             version: None,
             arguments: None,

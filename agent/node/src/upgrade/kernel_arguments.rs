@@ -76,15 +76,17 @@ fn ensure_boot_entry(
     gateways: GatewayAndPeerReachability,
 ) -> anyhow::Result<()> {
     boot_loader::remove_legacy_entries(root)?;
+    let entries = boot_loader::list_and_repair_entries(root)?;
+    let last_good = boot_entries::last_good_entry(&entries, &image.path);
     let target = BootTarget {
         image: image.path.clone(),
         version: None,
         arguments: extend_cmdline(&image.arguments, wanted),
+        extensions: last_good.and_then(|entry| entry.target.extensions.clone()),
     };
     let is_same = |entry: &BootEntry| {
         (&entry.target.image, &entry.target.arguments) == (&target.image, &target.arguments)
     };
-    let entries = boot_loader::list_and_repair_entries(root)?;
     // Remove rejected entries with other arguments, so that those arguments get a new trial if they
     // are configured again.
     for old in entries
@@ -102,14 +104,19 @@ fn ensure_boot_entry(
                 first.target.version.unwrap_or_default()
             )
         }
+        Some(first) if first.is_on_trial() && first.target.extensions != target.extensions => {
+            bail!(
+                "cannot change kernel arguments until the changed extensions have passed their health checks"
+            )
+        }
         // The boot loader boots the unmodified image without an entry.
         None if target.arguments.is_none() => return Ok(()),
         _ => {}
     }
     ensure!(
-        !entries
-            .iter()
-            .any(|entry| entry.has_failed() && is_same(entry)),
+        !entries.iter().any(|entry| entry.has_failed()
+            && is_same(entry)
+            && entry.target.extensions == target.extensions),
         "the machine failed to boot with the configured kernel arguments and is running without them: change machine.kernelArguments"
     );
     boot_loader::add_entry(
@@ -201,6 +208,7 @@ mod tests {
         let root = root.path();
         let version = Some("1.2.0".parse().unwrap());
         let target = BootTarget {
+            extensions: None,
             image: "EFI/machined/1.2.0.efi".into(),
             version,
             arguments: None,
@@ -213,6 +221,31 @@ mod tests {
             why.contains("until version 1.2.0 has passed its post-upgrade health checks"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn changed_kernel_arguments_keep_the_extensions_of_the_good_entry() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let extensions = Some([("zfs", "a".repeat(64))].into_iter().collect());
+        let target = BootTarget {
+            image: image().path,
+            version: None,
+            arguments: None,
+            extensions,
+        };
+        let trial = BootEntry::new_trial_entry(&[], target.clone(), REACHABLE);
+        boot_loader::add_entry(root, &trial).unwrap();
+        let why = ensure_boot_entry(root, &image(), "a=1", REACHABLE).unwrap_err();
+        assert!(
+            why.to_string().contains("until the changed extensions"),
+            "{why}"
+        );
+        boot_loader::mark_entry_good(root, &trial).unwrap();
+        ensure_boot_entry(root, &image(), "a=1", REACHABLE).unwrap();
+        let entries = boot_loader::list_and_repair_entries(root).unwrap();
+        let next = &boot_entries::next_entry_to_boot(&entries).unwrap().target;
+        assert!(next.arguments.is_some() && next.extensions == target.extensions);
     }
 
     #[test]

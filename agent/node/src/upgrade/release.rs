@@ -2,6 +2,7 @@
 //! receives the file; the privileged `machined-release@` unit writes it to disk.
 
 mod config_check;
+mod extensions;
 mod grpc_status;
 mod receive;
 mod slot;
@@ -19,22 +20,20 @@ use machine_plan::trial::HealthSnapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
+use crate::extensions::ExtensionStore;
 use crate::host::cmdline;
 use crate::host::firmware;
-use crate::host::image::{os_release, os_release_value, os_version};
+use crate::host::image::{self, os_release, os_release_value, os_version};
 use crate::paths;
 use crate::storage::system_disks;
 use crate::upgrade::boot_loader::esp;
 use crate::upgrade::boot_loader::partitions::BootPartitions;
 use crate::upgrade::trial::{self, TrialRecord};
-use crate::upgrade::{boot_loader, kernel_arguments};
+use crate::upgrade::{boot_loader, extension_boot, kernel_arguments};
 
 pub use config_check::{inactive_slot_config_problems, run_config_compatibility_check};
 pub use receive::{ReceiveError, extract_release_chunk, receive_release};
 pub(crate) use slot::EMPTY_SLOT_NAME;
-
-/// The trusted root keys for release signatures.
-const RELEASE_ROOTS_PATH: &str = "/usr/share/machined/release-roots.pem";
 
 /// The file in which the helper reports staging progress to the agent.
 const PROGRESS_PATH: &str = "/run/machined/release";
@@ -73,6 +72,10 @@ pub struct InstalledVersions {
     /// The minor versions that the inactive slot bundles, if that slot was staged and has not been
     /// booted since.
     pub inactive_minors: Option<BundledMinorVersions>,
+    /// The extension level of the running OS.
+    pub level: String,
+    /// The extension level of the version in the inactive slot. Empty if it is unknown.
+    pub inactive_level: String,
     /// The version that was last staged from a release file.
     pub last_staged: Option<OsVersion>,
     /// The minimum version that an upgrade or rollback may install.
@@ -110,9 +113,18 @@ impl InstalledVersions {
             )
             .ok(),
         );
+        let staged = staged_manifest
+            .iter()
+            .map(|staged| (staged.version, &staged.extension_level));
+        let mut levels = staged.chain(trial.iter().map(|trial| (trial.from, &trial.from_level)));
+        let inactive_level = levels.find(|(version, _)| Some(*version) == other);
         Self {
             running,
             inactive: other,
+            level: image::extension_level(),
+            inactive_level: inactive_level
+                .map(|(_, level)| level.clone())
+                .unwrap_or_default(),
             last_staged: staged_manifest
                 .as_ref()
                 .map(|staged_manifest| staged_manifest.version),
@@ -126,8 +138,8 @@ impl InstalledVersions {
             on_trial: trial::trial_in_progress(),
             free_bytes: free,
             staging_dir: PathBuf::from(paths::STAGED_RELEASE_DIR),
-            roots_path: PathBuf::from(RELEASE_ROOTS_PATH),
-            min_keys_serial: os_release_value(&os_release, "MACHINED_KEYS_SERIAL"),
+            roots_path: PathBuf::from(paths::RELEASE_ROOTS_FILE),
+            min_keys_serial: image::min_keys_serial(),
         }
     }
 
@@ -238,7 +250,9 @@ pub enum ReleaseStep {
     Check,
     /// Makes the inactive slot the next boot entry.
     Start,
-    /// Undoes `Start`.
+    /// Makes the running version with another set of extensions the next boot entry.
+    Extensions,
+    /// Undoes `Start` or `Extensions`.
     Cancel,
 }
 
@@ -259,6 +273,7 @@ pub async fn run_release_step(step: ReleaseStep) -> anyhow::Result<()> {
         }
         ReleaseStep::Check => config_check::check_config_with_inactive_slot().await,
         ReleaseStep::Start => select_requested_version().await,
+        ReleaseStep::Extensions => extension_boot::select_requested_set().await,
         ReleaseStep::Cancel => cancel_boot_request().await,
     }
 }
@@ -301,7 +316,8 @@ async fn select_requested_version() -> anyhow::Result<()> {
     let request: BootVersionRequest = read_json(BOOT_REQUEST_PATH.into())?;
     // An agent that exited right after this step repeats it, so undo any earlier run first.
     cancel_boot_request().await?;
-    let running = os_version();
+    let (running, store) = (os_version(), ExtensionStore::default());
+    let extensions = extensions::verified_set_for_inactive_version(&store)?;
     let esp = BootPartitions::mount_if_booted_from_disk()
         .await?
         .context("cannot boot another OS version: this machine does not boot from its own disk")?;
@@ -335,6 +351,7 @@ async fn select_requested_version() -> anyhow::Result<()> {
     let target = BootTarget {
         image,
         version: Some(request.version),
+        extensions,
         arguments: kernel_arguments::extend_cmdline(
             &embedded_cmdline,
             boot_entries::last_good_config_kernel_args(&entries, &running_image.path),
@@ -346,13 +363,14 @@ async fn select_requested_version() -> anyhow::Result<()> {
         .unwrap_or_default();
     let record = TrialRecord {
         rollback,
+        from_level: image::extension_level(),
         ..TrialRecord::new(
             &entry,
             running,
             current_min,
             release_min,
             &request.by,
-            request.works,
+            request.works.clone(),
         )
     };
     match record.save() {
@@ -364,6 +382,7 @@ async fn select_requested_version() -> anyhow::Result<()> {
         written => written?,
     }
     boot_loader::add_entry(esp.mount_point(), &entry)?;
+    extensions::record_selected_set(&store, &entry, request.works, rollback);
     esp.copy_to_mirror().await
 }
 
@@ -392,6 +411,7 @@ async fn cancel_boot_request() -> anyhow::Result<()> {
         return Ok(());
     };
     remove_pending_entry(esp.mount_point(), os_version())?;
+    extension_boot::remove_untried_entry(esp.mount_point(), &ExtensionStore::default())?;
     esp.copy_to_mirror().await?;
     let pending = TrialRecord::load().filter(|record| record.boot == crate::boot::boot_id());
     pending.map_or(Ok(()), |record| record.record_after_cancellation().save())
@@ -490,6 +510,7 @@ mod tests {
         let all = || boot_loader::list_and_repair_entries(root.path()).unwrap();
         for version in ["1.1.0", "1.2.0"] {
             let target = BootTarget {
+                extensions: None,
                 image: version.to_owned(),
                 version: version.parse().ok(),
                 arguments: None,

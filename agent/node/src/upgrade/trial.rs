@@ -1,4 +1,5 @@
-//! Runs the health checks of a trial boot, which tests a new OS version or new kernel arguments.
+//! Runs the health checks of a trial boot, which tests a new OS version, new kernel arguments or a
+//! new set of extensions.
 //!
 //! systemd starts this before the agent in any boot that the boot loader counts. The outcome of the
 //! last trial is stored for the agent to read.
@@ -28,8 +29,8 @@ use crate::ledger::Ledger;
 use crate::paths;
 use crate::paths::per_boot_note_path;
 use crate::time::now_ms;
-use crate::upgrade::boot_loader;
 use crate::upgrade::boot_loader::partitions::BootPartitions;
+use crate::upgrade::{boot_loader, extension_boot};
 use crate::{boot, durable};
 
 /// The EFI variable with the path of the boot entry that the boot loader counted,
@@ -50,6 +51,9 @@ pub struct TrialRecord {
     pub number: u32,
     /// The OS version that ran before the trial.
     pub from: OsVersion,
+    /// The extension level of that version. Older agents do not record this.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub from_level: String,
     /// The OS version on trial, or `None` if the version does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<OsVersion>,
@@ -290,7 +294,12 @@ pub async fn run_trial() -> anyhow::Result<()> {
     let mut record = TrialRecord::for_boot_entry(TrialRecord::load(), &entry);
     record.save_progress(&entry);
     let ledger = Ledger::open(Path::new(paths::LEDGER_DIR), boot::ledger_clock_fn()).ok();
-    let mut check = health_check_for_trial_boot(&entry, record.before.clone());
+    let changed_set = extension_boot::trial_of(&entry).filter(|_| entry.target.version.is_none());
+    let before = changed_set
+        .as_ref()
+        .map_or(&record.before, |trial| &trial.before);
+    let mut check = health_check_for_trial_boot(&entry, before.clone(), changed_set.is_some());
+    let subject = describe_entry(&entry, changed_set.is_some());
     let started = Instant::now();
     let outcome = loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -299,8 +308,7 @@ pub async fn run_trial() -> anyhow::Result<()> {
             TrialProgress::Waiting(reason) if reason == record.waits => {}
             TrialProgress::Waiting(reason) => {
                 tracing::info!(
-                    "waiting for {} to pass its trial boot health checks: {reason}",
-                    describe_entry(&entry)
+                    "waiting for {subject} to pass its trial boot health checks: {reason}"
                 );
                 record.waits = reason;
                 record.save_progress(&entry);
@@ -315,22 +323,17 @@ pub async fn run_trial() -> anyhow::Result<()> {
     if !passed {
         // Save the reason first, so that it is on record by the time the entry is rejected.
         record.save_progress(&entry);
+        extension_boot::record_failure(&entry, &why);
     }
     entry = conclude_entry(&entry, passed).await?;
     if passed {
         record.save_progress(&entry);
-        let message = format!(
-            "{} passed its health checks and is kept",
-            describe_entry(&entry)
-        );
+        let message = format!("{subject} passed its health checks and is kept");
         tracing::info!("{message}");
         boot::write_to_consoles(&format!("machined: {message}"));
         return finish_trial().await;
     }
-    let message = format!(
-        "rolling back because {} failed its health checks: {why}",
-        describe_entry(&entry)
-    );
+    let message = format!("rolling back because {subject} failed its health checks: {why}");
     tracing::error!("{message}");
     boot::write_to_consoles(&format!("machined: {message}"));
     Systemd::default()
@@ -342,13 +345,17 @@ pub async fn run_trial() -> anyhow::Result<()> {
 /// Ends a successful trial: restores the normal watchdog, and has the agent apply this version's
 /// cluster objects.
 async fn finish_trial() -> anyhow::Result<()> {
+    if let Err(error) = extension_boot::record_success() {
+        tracing::warn!("cannot store that this boot's extensions work: {error}");
+    }
     hardware_watchdog::restore_after_trial_boot().await;
     Ok(files::remove_per_boot_note(&per_boot_note_path("applied"))?)
 }
 
-fn describe_entry(entry: &BootEntry) -> String {
+fn describe_entry(entry: &BootEntry, changes_extensions: bool) -> String {
     match entry.target.version {
         Some(version) => format!("version {version}"),
+        None if changes_extensions => "the new set of extensions".to_owned(),
         None => "the kernel with the new arguments".to_owned(),
     }
 }
@@ -455,6 +462,7 @@ mod tests {
         };
         assert_eq!(kept.min_rollback_version(), version("1.0.0"));
         let target = boot_entries::BootTarget {
+            extensions: None,
             image: "EFI/machined/1.3.0.efi".to_owned(),
             version: Some(version("1.3.0")),
             arguments: None,

@@ -3,14 +3,17 @@
 use machine_config::MachineConfig;
 
 use super::DesiredUnit;
+use crate::extensions::{DEFAULT_SET_FILE, EXTENSIONS_UNIT};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::render;
 
 // Each systemd unit with the path prefix of the files that it reads. The network comes first, so
-// that the machine stays reachable for a corrected config even if a later unit fails.
-const UNIT_CONFIG_PATHS: [(&str, &str); 13] = [
+// that the machine stays reachable for a corrected config even if a later unit fails. Extensions
+// come next, because they may bring the modules, rules and drivers that the later units need.
+const UNIT_CONFIG_PATHS: [(&str, &str); 14] = [
     ("systemd-networkd.service", "/etc/systemd/network/"),
+    (EXTENSIONS_UNIT, "/etc/machined-extensions/"),
     ("systemd-modules-load.service", "/etc/modules-load.d/"),
     ("systemd-sysctl.service", "/etc/sysctl.d/"),
     ("systemd-resolved.service", "/etc/systemd/resolved.conf.d/"),
@@ -37,6 +40,10 @@ pub(super) fn host_units_and_files(
         .with_cloud_init_fallback(&facts.seed_network);
     let mut files = render::host_files_with_network(config, &network, facts.memory);
     files.extend(render::kernel_cmdline_file(config, facts.kernel_arguments));
+    let default_set = facts.extensions.default_set.iter();
+    files.extend(
+        default_set.map(|set| RenderedFile::world_readable(DEFAULT_SET_FILE, format!("{set}\n"))),
+    );
     let mut unit = |(name, prefix): (&'static str, &'static str)| {
         let (unit_files, others) = files.drain(..).partition(|f| f.path.starts_with(prefix));
         files = others;

@@ -3,6 +3,7 @@
 use machine_config::MachineConfig;
 use serde::Serialize;
 
+use crate::extensions::ExtensionFacts;
 use crate::render;
 
 /// The labels, annotations and taints that this machine's Node object should have.
@@ -23,8 +24,8 @@ pub struct DesiredNodeMetadata {
 }
 
 impl DesiredNodeMetadata {
-    pub(super) fn new(config: &MachineConfig) -> Self {
-        let metadata = render::desired_node_metadata(config);
+    pub(super) fn new(config: &MachineConfig, extensions: &ExtensionFacts) -> Self {
+        let metadata = render::desired_node_metadata(config, extensions);
         let taint =
             |t: &machine_config::Taint| (t.key.clone(), t.value.clone(), t.effect.to_string());
         Self {

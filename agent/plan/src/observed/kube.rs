@@ -136,6 +136,9 @@ pub struct ObservedPeerNode {
     /// The value of the label with which a worker requests a role, if that differs from the node's
     /// current role. The label may also request no role.
     pub asks_role: Option<String>,
+    /// Whether the node requests the taint for a missing extension, if that differs from its taints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests_extension_taint: Option<bool>,
     /// The node's InternalIP addresses.
     pub addresses: Vec<IpAddr>,
     /// The pod CIDRs that the controller manager assigned to the node.

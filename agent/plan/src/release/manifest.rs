@@ -56,6 +56,9 @@ pub struct ReleaseManifest {
     /// The layers below the etcd and state file systems that the release can open, such as `raid1`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disk_layers: Vec<String>,
+    /// The level of the extensions that fit this release. Empty if it does not support extensions.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub extension_level: String,
     /// The files to install, in the order in which they appear in the release file.
     pub parts: Vec<ReleasePart>,
     /// The kernel image and arguments with which the boot loader boots this release.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use machine_config::{ClusterSecrets, ContainerdSettings, MachineConfig, RegistryMirror};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use toml::Table;
 
 use super::cni::{ADDON_CNI_BIN_DIR, CNI_BIN_DIR, CNI_CONFIG_DIR};
@@ -32,7 +32,10 @@ pub fn containerd_files(
         CONFIG_PATH,
         with_extra_config(
             &settings.extra_config,
-            main_config(settings, cni_bin_dirs(config)),
+            with_extra_config(
+                &runtime_handlers(facts),
+                main_config(settings, cni_bin_dirs(config)),
+            ),
         ),
     )];
     files.extend(egress::containerd_env_file(config, facts, secrets));
@@ -66,6 +69,26 @@ pub fn containerd_files(
         ));
     }
     files
+}
+
+/// Returns the settings that add the runtime handlers of the active extensions.
+fn runtime_handlers(facts: &HostFacts) -> Map<String, Value> {
+    let handlers = facts
+        .extensions
+        .runtime_handlers
+        .iter()
+        .map(|(name, handler)| {
+            let runtime =
+                json!({ "runtime_type": handler.runtime_type, "options": handler.options });
+            (name.clone(), runtime)
+        });
+    let runtimes: Map<_, _> = handlers.collect();
+    if runtimes.is_empty() {
+        return Map::new();
+    }
+    let plugins =
+        json!({ "io.containerd.cri.v1.runtime": { "containerd": { "runtimes": runtimes } } });
+    Map::from_iter([("plugins".to_owned(), plugins)])
 }
 
 /// The directories that containerd searches for CNI plugins, in order. An add-on cannot replace a

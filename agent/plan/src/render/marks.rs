@@ -9,6 +9,7 @@ use machine_config::{
 };
 
 use super::gates;
+use crate::extensions::{EXTENSION_LABEL_PREFIX, ExtensionFacts, MISSING_EXTENSION_TAINT};
 
 /// The labels, annotations and taints that a Node object should have. The agent maintains all of
 /// them, because kubelet sets its share only at first registration and may not set role labels at
@@ -119,9 +120,9 @@ pub const REMOVE_WORKER_ROLE_SENTINEL: &str = "-";
 const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Returns the node's labels, annotations and taints: those that kubeadm sets for this role and
-/// Kubernetes version, plus the user's.
+/// Kubernetes version, plus the user's and the extensions'.
 #[must_use]
-pub fn desired_node_metadata(config: &MachineConfig) -> NodeMetadata {
+pub fn desired_node_metadata(config: &MachineConfig, extensions: &ExtensionFacts) -> NodeMetadata {
     let version = *config.effective_kubernetes_version();
     let mut labels = BTreeMap::new();
     if config.role().is_control_plane() {
@@ -133,17 +134,22 @@ pub fn desired_node_metadata(config: &MachineConfig) -> NodeMetadata {
             labels.insert(EXCLUDE_FROM_LB_LABEL.to_owned(), String::new());
         }
     }
-    labels.extend(config.kubelet().labels.clone());
+    let mut managed_labels = config.kubelet().labels.clone();
+    for (name, version) in &extensions.versions {
+        managed_labels.insert(format!("{EXTENSION_LABEL_PREFIX}{name}"), version.clone());
+    }
+    labels.extend(managed_labels.clone());
     let mut annotations = config.kubelet().annotations.clone();
+    if extensions.is_incomplete {
+        annotations.insert(MISSING_EXTENSION_TAINT.to_owned(), String::new());
+    }
     if !config.role().is_control_plane()
         && let Some(value) = labels.remove(WORKER_ROLE_LABEL)
     {
         annotations.insert(WORKER_ROLE_ANNOTATION.to_owned(), value);
     }
     let managed = ConfigManagedKeys {
-        labels: config
-            .kubelet()
-            .labels
+        labels: managed_labels
             .keys()
             .filter(|key| labels.contains_key(*key))
             .cloned()

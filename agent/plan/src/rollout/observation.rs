@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machine_config::Role;
 
-use super::{MachineProgress, MachineUpgradeState, Rollout, RotationReport};
+use super::{ExtensionReport, MachineProgress, MachineUpgradeState, Rollout, RotationReport};
 use crate::minor_versions::MinorVersionStatus;
 use crate::release::OsVersion;
 use crate::stages::Stage;
@@ -100,6 +100,7 @@ pub struct MachineStatusReport {
     pub minors: Option<MinorVersionStatus>,
     /// The machine's progress in a key rotation, if it was requested and the agent reports it.
     pub rotation: Option<RotationReport>,
+    pub extensions: ExtensionReport,
 }
 
 /// The state of a machine's most recent trial boot of a new OS version.
@@ -153,6 +154,9 @@ impl MachineStatusReport {
             }
             (_, TrialBootState::InProgress(checks)) => {
                 Some(format!("waiting for post-upgrade health checks: {checks}"))
+            }
+            _ if self.extensions.on_trial => {
+                Some("waiting for the health checks of the machine's extensions".to_owned())
             }
             _ => None,
         }

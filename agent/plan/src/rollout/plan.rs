@@ -142,6 +142,7 @@ impl RolloutPassPlan {
                 step,
                 earlier_steps: (rollout.steps.get(..machine.step.saturating_sub(1)))
                     .unwrap_or_default(),
+                extensions: &rollout.extensions,
                 options: &rollout.options,
                 elapsed_ms: u64::try_from(observed.elapsed.min(MAX_ELAPSED_PER_PASS).as_millis())
                     .unwrap_or(0),
@@ -381,6 +382,10 @@ fn machines_ready_to_start(
             _ if pending.is_empty() => (
                 RolloutPhase::Running,
                 format!("machine {} will be upgraded next", next.name),
+            ),
+            _ if matches!(rollout.current_step(next), RolloutStep::Extensions(_)) => (
+                RolloutPhase::Running,
+                format!("sending the extensions to {pending}"),
             ),
             _ if !rollout.current_step(next).needs_release() => (
                 RolloutPhase::Running,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::observation::{MachineStatusReport, RequestOutcome};
 use super::record::{ElapsedTimeAndRetries, MachineProgress, MachineUpgradeState};
 use super::step::StepStatus;
-use super::{RolloutEffect, RolloutSettings, RolloutStep};
+use super::{RolloutEffect, RolloutExtensions, RolloutSettings, RolloutStep};
 use crate::minor_versions::MinorUpgrade;
 use crate::release::OsVersion;
 
@@ -22,6 +22,7 @@ pub(super) struct ProgressContext<'a> {
     pub step: RolloutStep,
     /// The entries of the rollout's step list that come before `step`.
     pub earlier_steps: &'a [RolloutStep],
+    pub extensions: &'a RolloutExtensions,
     pub options: &'a RolloutSettings,
     pub elapsed_ms: u64,
     pub aborted: bool,
@@ -127,7 +128,7 @@ pub(super) fn apply_status_report(
     // A machine that was reinstalled during a key rotation repeats the passes that it has lost.
     let is_lost = |step: &RolloutStep| {
         matches!(step, RolloutStep::KeyRotation(_))
-            && step.status_on_machine(report) == StepStatus::NotApplied
+            && step.status_on_machine(report, context.extensions) == StepStatus::NotApplied
     };
     if let Some(index) = context
         .earlier_steps
@@ -139,8 +140,11 @@ pub(super) fn apply_status_report(
         machine.enter_state(MachineUpgradeState::Pending, "");
         return None;
     }
-    // Minor version upgrades depend on the OS upgrade.
-    let past_os_upgrade = matches!(context.step, RolloutStep::MinorUpgrade(_));
+    // Minor version upgrades and extensions depend on the OS upgrade.
+    let past_os_upgrade = matches!(
+        context.step,
+        RolloutStep::MinorUpgrade(_) | RolloutStep::Extensions(_)
+    );
     if past_os_upgrade && report.running != context.version {
         if finished {
             return None;
@@ -148,7 +152,7 @@ pub(super) fn apply_status_report(
         machine.step = 0;
         return Some(unexpected_version(report));
     }
-    match context.step.status_on_machine(report) {
+    match context.step.status_on_machine(report, context.extensions) {
         StepStatus::Applied => track_health_after_upgrade(machine, report, context),
         StepStatus::Starting(why) => {
             let report = MachineStatusReport {
@@ -164,6 +168,7 @@ pub(super) fn apply_status_report(
                 track_minor_upgrade(machine, report, was_absent, upgrade, context)
             }
             RolloutStep::KeyRotation(_) => track_key_rotation(machine, report, context),
+            RolloutStep::Extensions(_) => track_extensions(machine, report, was_absent, context),
         },
     }
 }
@@ -287,6 +292,58 @@ fn track_minor_upgrade(
     }
 }
 
+/// Tracks a machine that does not run the rollout's extensions: it has not rebooted yet, or has rolled
+/// back.
+fn track_extensions(
+    machine: &mut MachineProgress,
+    report: &MachineStatusReport,
+    was_absent: bool,
+    context: &ProgressContext<'_>,
+) -> Option<ProgressEvent> {
+    let failed = context.extensions.rollback_reason(&report.extensions);
+    match (machine.state.clone(), failed) {
+        (MachineUpgradeState::Failed | MachineUpgradeState::Skipped, _) => None,
+        (state, Some(why)) if state.is_queued() && !machine.retried => {
+            Some(ProgressEvent::Failed(why))
+        }
+        (MachineUpgradeState::Pending, _) => track_pending(machine, report, was_absent),
+        (MachineUpgradeState::Prepared { generation }, _) => {
+            track_prepared(machine, generation, report, context)
+        }
+        // Until the machine has rebooted, a reported failure belongs to an earlier attempt.
+        (MachineUpgradeState::Upgrading { boot, .. }, Some(why)) if boot != report.boot_id => {
+            Some(ProgressEvent::Failed(why))
+        }
+        // The machine has rebooted, and is still activating its extensions.
+        (MachineUpgradeState::Upgrading { .. } | MachineUpgradeState::Proving { .. }, _)
+            if report.extensions.on_trial =>
+        {
+            count_unhealthy_time(machine, "the machine is activating its extensions", context)
+        }
+        (
+            MachineUpgradeState::Upgrading {
+                generation,
+                boot,
+                accepted,
+            },
+            _,
+        ) => {
+            let accepted = accepted && boot == report.boot_id;
+            track_upgrading(machine, generation, accepted, report, context)
+        }
+        (MachineUpgradeState::Proving { .. } | MachineUpgradeState::Done, Some(why)) => {
+            Some(ProgressEvent::Failed(why))
+        }
+        // The machine is booting, or its config has changed. It is not rebooted a second time.
+        (MachineUpgradeState::Proving { .. }, None) => count_unhealthy_time(
+            machine,
+            "the machine does not run the rollout's extensions",
+            context,
+        ),
+        (MachineUpgradeState::Done, None) => None,
+    }
+}
+
 /// Tracks a machine that has not entered the step's pass. A pass needs no preparation.
 fn track_key_rotation(
     machine: &mut MachineProgress,
@@ -325,7 +382,10 @@ fn track_prepared(
     report: &MachineStatusReport,
     context: &ProgressContext<'_>,
 ) -> Option<ProgressEvent> {
-    if let Some(why) = context.step.reason_to_prepare_again(report) {
+    if let Some(why) = context
+        .step
+        .reason_to_prepare_again(report, context.extensions)
+    {
         machine.state = MachineUpgradeState::Pending;
         return count_failed_prepare(machine, why);
     }
@@ -401,7 +461,10 @@ fn track_upgrading(
     };
     let event = count_unhealthy_time(machine, &note, context);
     if context.step.needs_release()
-        && context.step.reason_to_prepare_again(report).is_none()
+        && context
+            .step
+            .reason_to_prepare_again(report, context.extensions)
+            .is_none()
         && report.generation == generation
     {
         machine.state = MachineUpgradeState::Prepared { generation };

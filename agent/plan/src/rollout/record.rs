@@ -7,13 +7,13 @@ use machine_config::Role;
 use serde::{Deserialize, Serialize};
 
 use super::observation::{ListedMachine, MachineAndNodeList};
-use super::{RolloutSettings, RolloutStep};
+use super::{RolloutExtensions, RolloutSettings, RolloutStep};
 use crate::release::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
 /// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades,
-/// and format 3 adds key rotations.
-const LATEST_FORMAT: u32 = 3;
+/// format 3 key rotations, and format 4 extensions.
+const LATEST_FORMAT: u32 = 4;
 
 /// The maximum number of machines in a rollout. With [`MAX_NOTE_BYTES`] of text for each machine,
 /// the record still fits into a ConfigMap.
@@ -66,6 +66,9 @@ pub struct Rollout {
     /// release.
     #[serde(default)]
     pub(super) offers: String,
+    /// The extension builds that the operator gave the rollout.
+    #[serde(default, skip_serializing_if = "RolloutExtensions::is_empty")]
+    pub extensions: RolloutExtensions,
 }
 
 /// The overall state of a rollout.

@@ -8,7 +8,8 @@ use super::record::{
     MAX_MACHINES, MachineUpgradeState, Rollout, RolloutPhase, summarize_names, truncate_note,
 };
 use super::{
-    MachineAndNodeList, MachineStatusReport, RolloutSettings, RolloutStep, TargetMinorVersions,
+    ExtensionStep, MachineAndNodeList, MachineStatusReport, RolloutExtensions, RolloutSettings,
+    RolloutStep, TargetMinorVersions,
 };
 use crate::minor_versions::VersionedComponent;
 use crate::release::OsVersion;
@@ -27,6 +28,7 @@ pub struct RolloutRequest {
     pub digest: String,
     /// The etcd and Kubernetes minor versions to upgrade to after the OS upgrade.
     pub target_minors: TargetMinorVersions,
+    pub extensions: RolloutExtensions,
     /// The identity of the client that requested the rollout.
     pub requested_by: String,
     /// The time of the request, in Unix milliseconds.
@@ -70,7 +72,7 @@ impl Rollout {
     /// Creates the record of a new rollout, led by the control plane that received the request.
     /// Fails with the list of all failed preflight checks.
     pub fn create_after_preflight(
-        request: RolloutRequest,
+        mut request: RolloutRequest,
         leader: &str,
         previous: Option<&Self>,
         listing: &MachineAndNodeList,
@@ -88,7 +90,21 @@ impl Rollout {
         let (steps, refusals) = request.target_minors.plan_steps(&reported);
         refused.extend(refusals);
         refused.extend(check_two_etcd_members(listing, &reported));
-        let steps: Vec<_> = steps.into_iter().map(RolloutStep::MinorUpgrade).collect();
+        let has_other_work = !request.digest.is_empty() || !steps.is_empty();
+        let reports = replies
+            .values()
+            .filter_map(|reply| Some(&reply.as_ref().ok()?.0.extensions));
+        let unwanted = request.extensions.remove_unwanted(reports);
+        if !unwanted.is_empty() && request.extensions.is_empty() && !has_other_work {
+            refused.push(format!(
+                "no machine's config names the extension {}: add the name to machine.extensions first",
+                summarize_names(unwanted.iter().map(String::as_str))
+            ));
+        }
+        let extension_step = RolloutStep::Extensions(ExtensionStep::UpdateExtensions);
+        let extension_step = (!request.extensions.is_empty()).then_some(extension_step);
+        let minor_steps = steps.into_iter().map(RolloutStep::MinorUpgrade);
+        let steps: Vec<_> = extension_step.into_iter().chain(minor_steps).collect();
         let offers = request.target_minors.cli_flags_for_newest_minors(&reported);
         let (except, retry) = (request.except.clone(), request.retry);
         let mut rollout =
@@ -145,6 +161,7 @@ impl Rollout {
             steps,
             opened: 0,
             offers: String::new(),
+            extensions: request.extensions,
             version: request.version,
             digest: request.digest,
             by: request.requested_by,
@@ -212,6 +229,9 @@ impl Rollout {
                             .filter(|_| !retry)
                             .map(|why| rollback_refusal(&truncate_note(why))),
                     );
+                    if report.running == version && !self.extensions.is_empty() {
+                        reasons.extend(self.extensions.preflight_failure(report, retry));
+                    }
                     if report.running != version && !has_release {
                         reasons.push(format!("the machine runs version {}, but the rollout leader {} runs {version}: specify the release that all machines should run", report.running, self.leader));
                     } else if report.running > version && !self.options.downgrade {

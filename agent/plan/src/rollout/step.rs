@@ -10,6 +10,7 @@ use std::fmt;
 use machine_config::Role;
 use serde::{Deserialize, Serialize};
 
+use super::extensions::{ExtensionStep, RolloutExtensions};
 use super::observation::{MachineStatusReport, OperationInProgress};
 use super::record::{MachineProgress, MachineUpgradeState, Rollout};
 use super::rotation::RotationStep;
@@ -28,6 +29,8 @@ pub enum RolloutStep {
     MinorUpgrade(MinorUpgrade),
     /// Carries out one pass of a rotation of CAs and keys. Such a rollout has no other kind of step.
     KeyRotation(RotationStep),
+    /// Reboots the machines whose extensions differ from the rollout's.
+    Extensions(ExtensionStep),
 }
 
 /// Whether a step has taken effect on a machine, according to the machine's status report.
@@ -49,12 +52,13 @@ impl RolloutStep {
             Self::OsUpgrade(_) => 1,
             Self::MinorUpgrade(_) => 2,
             Self::KeyRotation(_) => 3,
+            Self::Extensions(_) => 4,
         }
     }
 
     fn applies_to(self, role: Role) -> bool {
         match self {
-            Self::OsUpgrade(_) | Self::KeyRotation(_) => true,
+            Self::OsUpgrade(_) | Self::KeyRotation(_) | Self::Extensions(_) => true,
             Self::MinorUpgrade(upgrade) => upgrade.part.runs_on_role(role),
         }
     }
@@ -63,7 +67,7 @@ impl RolloutStep {
     pub(super) const fn needs_release(self) -> bool {
         match self {
             Self::OsUpgrade(_) => true,
-            Self::MinorUpgrade(_) | Self::KeyRotation(_) => false,
+            Self::MinorUpgrade(_) | Self::KeyRotation(_) | Self::Extensions(_) => false,
         }
     }
 
@@ -71,10 +75,13 @@ impl RolloutStep {
     pub(super) fn reason_to_prepare_again(
         self,
         report: &MachineStatusReport,
+        extensions: &RolloutExtensions,
     ) -> Option<&'static str> {
         match self {
             Self::OsUpgrade(version) => (report.inactive_version != Some(version))
                 .then_some("the staged release is no longer in the machine's inactive slot"),
+            Self::Extensions(_) => (!extensions.is_delivered_to(&report.extensions))
+                .then_some("the machine no longer has the rollout's extensions"),
             Self::MinorUpgrade(_) | Self::KeyRotation(_) => None,
         }
     }
@@ -87,6 +94,7 @@ impl RolloutStep {
             Self::MinorUpgrade(upgrade) => {
                 operation.is_upgrade || upgrade.part == VersionedComponent::Kubelet
             }
+            Self::Extensions(_) => true,
             Self::KeyRotation(_) => false,
         }
     }
@@ -95,18 +103,23 @@ impl RolloutStep {
     pub(super) const fn operation_name(self) -> &'static str {
         match self {
             Self::OsUpgrade(_) => "upgrade",
-            Self::MinorUpgrade(_) => "reboot",
+            Self::MinorUpgrade(_) | Self::Extensions(_) => "reboot",
             Self::KeyRotation(_) => "key rotation",
         }
     }
 
     /// Evaluates the step's done condition against a machine's status report.
-    pub(super) fn status_on_machine(self, report: &MachineStatusReport) -> StepStatus {
+    pub(super) fn status_on_machine(
+        self,
+        report: &MachineStatusReport,
+        extensions: &RolloutExtensions,
+    ) -> StepStatus {
         match self {
             Self::OsUpgrade(version) if report.running == version => StepStatus::Applied,
             Self::OsUpgrade(_) => StepStatus::NotApplied,
             Self::MinorUpgrade(upgrade) => minor_upgrade_status(upgrade, report),
             Self::KeyRotation(step) => step.status_on_machine(report),
+            Self::Extensions(_) => extensions.status_on_machine(report),
         }
     }
 }
@@ -134,6 +147,7 @@ impl fmt::Display for RolloutStep {
             Self::OsUpgrade(version) => write!(f, "version {version}"),
             Self::MinorUpgrade(upgrade) => upgrade.fmt(f),
             Self::KeyRotation(step) => step.fmt(f),
+            Self::Extensions(_) => f.write_str("extensions"),
         }
     }
 }

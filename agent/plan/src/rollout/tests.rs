@@ -1,5 +1,6 @@
 //! Tests the rollout planner against a simulated cluster.
 
+mod extensions;
 mod machine;
 mod minors;
 mod rotation;
@@ -595,7 +596,7 @@ fn rollout_record_format_1_stays_readable() {
         (MaxUnavailable::Percent(10), 1)
     );
     assert!(
-        Rollout::from_json(r#"{"format":4}"#)
+        Rollout::from_json(r#"{"format":5}"#)
             .unwrap_err()
             .to_string()
             .contains("newer release")

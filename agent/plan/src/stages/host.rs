@@ -1,8 +1,9 @@
-//! The `host` stage, which applies the host name, sysctls, kernel modules, network links and time
-//! servers.
+//! The `host` stage, which applies the host name, sysctls, extensions, kernel modules, network
+//! links and time servers.
 
 use super::context::{StageContext, plan_changed_file_writes, plan_stale_file_removals};
 use crate::action::Action;
+use crate::extensions::EXTENSIONS_UNIT;
 use crate::observed::Probe;
 use crate::render::{self, links};
 use crate::verdict::Verdict;
@@ -58,12 +59,13 @@ pub(super) fn plan_host_settings(ctx: &StageContext<'_>) -> Verdict {
         actions.extend(stale.collect::<Vec<_>>());
         actions.extend(files);
         let (unit, inputs) = (unit.name.to_owned(), unit.inputs.clone());
-        // systemd-networkd keeps its links during a reload. The other units are one-shot or hold no
-        // connections, so a restart is harmless.
-        actions.push(if unit == "systemd-networkd.service" {
-            Action::ReloadUnit { unit, inputs }
-        } else {
-            Action::RestartUnit { unit, inputs }
+        // systemd-networkd keeps its links during a reload, and a start waits for an activation of
+        // extensions that is in progress. The other units are one-shot or hold no connections, so a
+        // restart is harmless.
+        actions.push(match unit.as_str() {
+            "systemd-networkd.service" => Action::ReloadUnit { unit, inputs },
+            EXTENSIONS_UNIT => Action::StartUnit { unit, inputs },
+            _ => Action::RestartUnit { unit, inputs },
         });
     }
     if let Some(why) = query_error

@@ -8,6 +8,7 @@ use super::bootstrap_subnets;
 use super::context::{StageContext, plan_changed_file_writes};
 use crate::action::Action;
 use crate::desired::DesiredState;
+use crate::extensions::MISSING_EXTENSION_TAINT;
 use crate::files::RenderedFile;
 use crate::observed::{ObservedNode, ObservedState, Probe};
 use crate::render::{
@@ -43,12 +44,35 @@ pub(super) fn plan_node_metadata(ctx: &StageContext<'_>) -> Verdict {
             key: (*key).to_owned(),
         });
     }
+    if desired.role.is_control_plane() {
+        let is_wanted = node.annotations.contains_key(MISSING_EXTENSION_TAINT);
+        let is_set = node
+            .taints
+            .iter()
+            .any(|(key, ..)| key == MISSING_EXTENSION_TAINT);
+        actions.extend(
+            (is_wanted != is_set).then(|| missing_extension_taint_action(&name, is_wanted)),
+        );
+    }
     // Uncordon only if the agent set the cordon and the machine is no longer about to reboot. An
     // operator's cordon stays.
     if node.cordoned_here && !ctx.observed.orders.going_down {
         actions.push(Action::UncordonNode { name });
     }
     Verdict::from_actions(actions)
+}
+
+/// Returns the action that adds or removes the taint of a node that lacks an extension.
+pub(super) fn missing_extension_taint_action(name: &str, is_wanted: bool) -> Action {
+    let (key, effect) = (MISSING_EXTENSION_TAINT.to_owned(), "NoSchedule".to_owned());
+    let mut change = NodePatch::default();
+    if is_wanted {
+        change.taints.push((key, String::new(), effect));
+    } else {
+        change.untaint.push((key, effect));
+    }
+    let name = name.to_owned();
+    Action::MarkNode { name, change }
 }
 
 /// Returns the changes to the Node's labels, annotations and taints: adds those in the config, and
@@ -151,6 +175,10 @@ fn remove_builtin_network(ctx: &StageContext<'_>) -> Vec<Action> {
 }
 
 pub(super) fn wait_for_node_ready(ctx: &StageContext<'_>) -> Verdict {
+    // The machine may still reboot, so no other machine may go down yet.
+    if ctx.desired.extensions_on_trial {
+        return Verdict::waiting("waiting for the health checks of the machine's extensions");
+    }
     if !ctx.desired.role.is_kubernetes_node() {
         return Verdict::Settled;
     }

@@ -24,7 +24,7 @@ const MAX_REPORTS_PER_REQUESTER: usize = 8;
 /// before its Node, or the Node's new address, is visible.
 const UNKNOWN_NODE_GRACE: Duration = Duration::from_secs(60);
 
-/// Approves valid kubelet serving CSRs and sets the role labels that workers request; any control
+/// Approves valid kubelet serving CSRs and sets the role labels and taints that workers request; any control
 /// plane may do so. Invalid CSRs stay pending for an operator to decide, and never block this
 /// stage.
 pub(super) fn plan_csr_approvals_and_role_labels(ctx: &StageContext<'_>) -> Verdict {
@@ -37,6 +37,13 @@ pub(super) fn plan_csr_approvals_and_role_labels(ctx: &StageContext<'_>) -> Verd
     }
     let mut actions = csr_actions(ctx, peers);
     actions.extend(role_label_actions(peers));
+    let taints = peers.iter().filter_map(|peer| {
+        let is_wanted = peer.requests_extension_taint?;
+        Some(super::node::missing_extension_taint_action(
+            &peer.name, is_wanted,
+        ))
+    });
+    actions.extend(taints.take(MAX_ACTIONS_PER_PASS));
     Verdict::from_actions(actions)
 }
 

@@ -473,7 +473,10 @@ fn removing_settings_deletes_their_files_and_updates_their_units() {
                 .iter()
                 .any(|path| observed.host.files.contains_key(*path))
         );
-        for unit in &less.host {
+        // The unit of the extensions gets its file from the store, not from the config.
+        let from_config =
+            |unit: &&crate::desired::DesiredUnit| unit.name != crate::extensions::EXTENSIONS_UNIT;
+        for unit in less.host.iter().filter(from_config) {
             let Some(Probe::Seen(current)) = observed.host.units.get(unit.name) else {
                 panic!("unit {} was not observed", unit.name)
             };

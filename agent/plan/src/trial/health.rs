@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::HealthSnapshot;
+use crate::extensions::ExtensionHealth;
 use crate::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 
 /// The name of the health check for the agent's gRPC port in [`HealthSnapshot::healthy`].
@@ -24,6 +25,7 @@ pub struct HealthSample {
     pub restarts: BTreeMap<String, u32>,
     /// Whether the cluster's etcd lacks a quorum, which other machines can cause.
     pub etcd_lacks_quorum: bool,
+    pub extensions: ExtensionHealth,
 }
 
 /// The state of a trial boot after a health sample was evaluated.
@@ -46,6 +48,7 @@ pub struct TrialHealthCheck {
     /// failures restarts from then.
     last_excused: Duration,
     restarts: BTreeMap<String, u32>,
+    requires_extensions: bool,
 }
 
 impl TrialHealthCheck {
@@ -58,12 +61,25 @@ impl TrialHealthCheck {
             healthy_since: None,
             last_excused: Duration::ZERO,
             restarts: BTreeMap::new(),
+            requires_extensions: false,
         }
+    }
+
+    /// Also requires that all extensions are merged, and that their checks pass as they did before.
+    #[must_use]
+    pub fn requiring_extensions(mut self) -> Self {
+        self.requires_extensions = true;
+        self
     }
 
     /// Evaluates a health sample. `now` is the time since the start of the trial boot.
     pub fn evaluate_sample(&mut self, sample: &HealthSample, now: Duration) -> TrialProgress {
-        let evidence = self.evidence(sample);
+        let extensions = Some(&sample.extensions).filter(|_| self.requires_extensions);
+        if let Some(why) = extensions.and_then(ExtensionHealth::merge_failure) {
+            return TrialProgress::Done(TrialResult::Unhealthy(why));
+        }
+        let regression = extensions.and_then(|now| now.find_regression(&self.before.extensions));
+        let evidence = regression.map_or_else(|| self.evidence(sample), TrialCheckResult::Failing);
         self.restarts.extend(sample.restarts.clone());
         let since = match &evidence {
             TrialCheckResult::Passing => *self.healthy_since.get_or_insert(now),
@@ -193,6 +209,7 @@ mod tests {
         ]
         .map(str::to_owned);
         HealthSample {
+            extensions: Default::default(),
             snapshot: HealthSnapshot {
                 healthy: Some(names.into()),
                 ..serde_json::from_str(OLD_RECORD).unwrap()

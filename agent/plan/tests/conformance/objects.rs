@@ -94,7 +94,7 @@ fn corefile(text: &str) -> Value {
 
 /// Returns every object that we create in a cluster, and the Node with our labels and taints.
 fn our_objects(config: &MachineConfig) -> BTreeMap<String, Fields> {
-    let marks = render::desired_node_metadata(config);
+    let marks = render::desired_node_metadata(config, &Default::default());
     let taint = |taint: &machine_config::Taint| json!({ "key": taint.key, "value": taint.value, "effect": taint.effect });
     let node = json!({
         "apiVersion": "v1",

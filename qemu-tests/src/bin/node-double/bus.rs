@@ -177,6 +177,10 @@ impl Manager {
             // The supervisor restarts the agent.
             ("restart", AGENT) => self.0.signal(AGENT, Signal::TERM),
             _ if once.is_some() => {}
+            ("start", crate::extensions::UNIT) => {
+                crate::extensions::activate()
+                    .map_err(|error| fdo::Error::Failed(format!("{error:#}")))?;
+            }
             _ if let Some(done) = slots::run_release_unit(unit) => {
                 done.map_err(|error| fdo::Error::Failed(format!("{error:#}")))?;
             }

@@ -7,6 +7,7 @@ mod balance;
 mod bus;
 mod clock;
 mod containers;
+mod extensions;
 mod extra_processes;
 mod http;
 mod image;

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 const SLOTS: &str = "/var/slots";
 
 const RECEIVED: &str = "/var/lib/machined/release/received.json";
+const STAGED: &str = "/var/lib/machined/release/ready.json";
 const TRIAL: &str = "/var/lib/machined/trial";
 
 fn slot(name: &str) -> Option<String> {
@@ -92,6 +93,7 @@ fn write() -> anyhow::Result<()> {
             .as_str()
             .context("the received release has no version")?,
     )?;
+    std::fs::copy(RECEIVED, STAGED)?;
     put(
         Path::new("/run/machined/release"),
         &json!({ "step": "prepared", "percent": 100 }).to_string(),

@@ -12,7 +12,7 @@ pub(crate) const FIREWALL: &str = "machined-firewall.service";
 /// The image's units that the agent uses, and whether each is active at boot. Units that only apply
 /// config files do nothing here: the harness sets the addresses, and the host's kernel settings are
 /// never changed.
-const KNOWN: [(&str, bool); 23] = [
+const KNOWN: [(&str, bool); 25] = [
     (AGENT, true),
     (KUBELET, false),
     ("containerd.service", false),
@@ -23,7 +23,9 @@ const KNOWN: [(&str, bool); 23] = [
     ("machined-etcd-backup.service", false),
     ("machined-etcd-restore.service", false),
     ("machined-etcd-send.service", false),
+    (crate::extensions::UNIT, false),
     ("machined-readyz.service", false),
+    ("machined-release@extensions.service", false),
     ("machined-release@start.service", false),
     ("machined-release@stay.service", false),
     ("machined-release@write.service", false),

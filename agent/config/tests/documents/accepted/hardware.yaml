@@ -3,6 +3,7 @@ kind: MachineConfig
 machine:
   role: worker
   hostname: w1
+  extensions: [lvm, intel-gpu]
   kernelArguments: [intel_iommu=on, hugepagesz=1G, hugepages=4, mitigations=auto]
   udevRules:
     - SUBSYSTEM=="block", KERNEL=="nvme*", ATTR{queue/scheduler}="none"

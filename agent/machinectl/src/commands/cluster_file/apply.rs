@@ -185,7 +185,11 @@ impl Run<'_> {
                 || (step.action == Action::DeleteNode
                     && keys.contains(&(Action::Reset, step.machine.clone())))
         };
-        let is_passive = matches!(step.action, Action::Wait | Action::FollowRollout);
+        // Sending a file changes nothing before a reboot. The need may show only after an upgrade.
+        let is_passive = matches!(
+            step.action,
+            Action::Wait | Action::FollowRollout | Action::SendExtensions
+        );
         if !is_passive && !confirmed.is_none_or(is_covered) {
             return Err(Failure::failed(format!(
                 "apply stopped before a step that was not in the confirmed plan: {described}"
@@ -195,7 +199,7 @@ impl Run<'_> {
         let limit = match step.action {
             Action::Wait => 10,
             // Once before a rollout, and once after it.
-            Action::UpdateConfig | Action::FollowRollout => 2,
+            Action::UpdateConfig | Action::SendExtensions | Action::FollowRollout => 2,
             _ => 1,
         };
         let count = self.counts.entry(key).or_default();

@@ -108,6 +108,7 @@ impl Executor<'_> {
         drop(link);
         // The config may move the machine to the address in the file.
         let target = &target_of(entry).unwrap_or_else(|| target.clone());
+        self.send_extensions(target).await?;
         if self.plan.is_running {
             return self.wait_until_healthy(target, 1).await;
         }
@@ -148,6 +149,7 @@ fn install_args(timeout: Duration) -> InstallArgs {
     InstallArgs {
         files: Vec::new(),
         secrets: None,
+        extensions: Default::default(),
         disk: None,
         code: None,
         consoles: None,

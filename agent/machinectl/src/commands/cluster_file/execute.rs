@@ -1,6 +1,6 @@
 //! Carries out the steps of one phase, with the code of the single-purpose commands.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::{Duration, Instant};
 
 use machine_config::cluster_file::MachineEntry;
@@ -81,6 +81,7 @@ impl Executor<'_> {
                 self.cluster.old_addresses.remove(name);
                 Ok(())
             }
+            Action::SendExtensions => self.send_extensions(&target?).await,
             Action::Wait => {
                 let generation = machine.configured().map_or(1, |found| found.generation);
                 self.wait_until_healthy(&target?, generation).await
@@ -159,6 +160,19 @@ impl Executor<'_> {
         // The new config may move the machine to the address in the file.
         let target = target_of(entry).unwrap_or(target);
         self.wait_until_healthy(&target, response.generation).await
+    }
+
+    /// Sends a machine the extension files for the config that it has from the cluster file.
+    pub(super) async fn send_extensions(&self, target: &Target) -> Result<(), Failure> {
+        let ManagedCluster {
+            file,
+            session,
+            extensions,
+            ..
+        } = &*self.cluster;
+        let (_, config) = file.present_machine(target.label())?;
+        Box::pin(extensions.send_for_config(session, target, &config.config, self.args.timeout))
+            .await
     }
 
     /// Waits until a config generation has taken effect in a bootstrapped cluster.
@@ -293,6 +307,9 @@ impl Executor<'_> {
                     .iter()
                     .map(|digest| format!("--digest={digest}").into()),
             );
+            for path in &definition.extension_files {
+                arguments.push([OsStr::new("--extension"), path.as_os_str()].join(OsStr::new("=")));
+            }
             arguments.extend(["--".into(), release.file.clone().into()]);
         }
         parse_rollout_args(arguments)

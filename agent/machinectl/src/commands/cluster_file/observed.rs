@@ -26,6 +26,8 @@ pub(super) struct SurveyedMachine {
     pub(super) name: String,
     pub(super) role: Role,
     pub(super) state: MachineState,
+    /// The extensions that the cluster file names for the machine.
+    pub(super) wanted_extensions: Vec<String>,
     pub(super) found: Found,
 }
 
@@ -71,6 +73,22 @@ pub(super) struct ConfiguredMachine {
     /// The ID of the reset that is in progress.
     pub(super) reset_operation: Option<String>,
     pub(super) config: ConfigState,
+    pub(super) extensions: MachineExtensions,
+}
+
+/// How a machine's extensions compare with the cluster file's.
+#[derive(Debug, Clone, Default)]
+pub(super) struct MachineExtensions {
+    /// The level of the machine's OS. `None` if the machine was not asked, or supports no extensions.
+    pub(super) level: Option<String>,
+    /// The name and level of each stored build.
+    pub(super) stored: Vec<(String, String)>,
+    /// The name and version of each file that the machine needs.
+    pub(super) to_send: Vec<String>,
+    /// Whether those files differ from the active ones, so that a reboot is needed.
+    pub(super) will_change: bool,
+    /// Why the machine has rolled back the extensions that it would otherwise boot.
+    pub(super) refusal: Option<String>,
 }
 
 /// The differences between a machine's config and the cluster file.

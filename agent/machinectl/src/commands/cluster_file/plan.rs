@@ -1,5 +1,6 @@
 //! Decides which steps make a cluster match its file, and what forbids them. Planning is pure.
 
+mod extensions;
 mod guards;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,8 @@ pub(super) struct Goal {
     pub(super) reboot: bool,
     /// Whether enrolment codes are available, from a terminal or from console logs.
     pub(super) can_read_codes: bool,
+    /// The name and level of each extension file.
+    pub(super) extension_files: Vec<(String, String)>,
 }
 
 /// The phases of `apply`, in order. The cluster is surveyed again after each.
@@ -39,11 +42,13 @@ pub(super) enum Phase {
     FollowRollout,
     RemoveLostMachines,
     Configs,
+    Extensions,
     EnrolControlPlanes,
     Bootstrap,
     EnrolWorkers,
     Rollout,
     ConfigsAfterRollout,
+    ExtensionsAfterRollout,
     EnrolAfterRollout,
     Reboot,
     Reset,
@@ -57,6 +62,7 @@ pub(super) enum Action {
     RemoveEtcdMember,
     DeleteNode,
     UpdateConfig,
+    SendExtensions,
     /// Waits until a machine is healthy, and changes nothing.
     Wait,
     Enrol,
@@ -90,6 +96,8 @@ pub(super) enum BlockerKind {
     StillResponds,
     Downgrade,
     UnlistedControlPlane,
+    MissingExtension,
+    ExtensionsFailed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -146,10 +154,12 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     let has_rollout = planner.plan_rollout();
     planner.plan_removals();
     let defers_configs = planner.plan_configs(has_rollout);
+    planner.plan_extensions(defers_configs);
     planner.plan_enrolments(defers_configs);
     planner.check_contact();
     planner.plan_bootstrap();
     planner.plan_reboots();
+    planner.check_failed_extensions();
     planner.postpone_needless_waits();
     planner.plan.steps.sort_by_key(|step| step.phase);
     planner.check_names();
@@ -327,9 +337,9 @@ impl<'a> Planner<'a> {
 
     fn plan_reboots(&mut self) {
         for machine in self.selected() {
-            let is_pending = machine
-                .configured()
-                .is_some_and(|found| !found.pending_reboot.is_empty());
+            let is_pending = machine.configured().is_some_and(|found| {
+                !found.pending_reboot.is_empty() || found.extensions.will_change
+            });
             let will_be_pending = machine
                 .difference()
                 .is_some_and(|one| !one.needs_reboot.is_empty());

@@ -83,13 +83,14 @@ fn machine_to_json(machine: &SurveyedMachine) -> Value {
         "changes": difference.map_or(&[][..], |one| &one.changes),
         "secretsChange": difference.is_some_and(|one| one.secrets_change),
         "drift": difference.and_then(|one| one.drift.as_ref()),
+        "extensionsToSend": found.map_or(&[][..], |found| &found.extensions.to_send),
         "needsReboot": needs_reboot(machine),
         "notApplied": found.map_or(&[][..], |found| &found.not_applied),
     })
 }
 
 /// Returns the settings that wait for a reboot now, or will after the update.
-pub(super) fn needs_reboot(machine: &SurveyedMachine) -> Vec<&String> {
+pub(super) fn needs_reboot(machine: &SurveyedMachine) -> Vec<&str> {
     let now = machine
         .configured()
         .into_iter()
@@ -98,7 +99,17 @@ pub(super) fn needs_reboot(machine: &SurveyedMachine) -> Vec<&String> {
         .difference()
         .into_iter()
         .flat_map(|one| &one.needs_reboot);
-    let mut all: Vec<_> = now.chain(later).collect();
+    let mut all: Vec<_> = now.chain(later).map(String::as_str).collect();
+    let changes_build = machine
+        .configured()
+        .is_some_and(|found| found.extensions.will_change);
+    if changes_build
+        && !all
+            .iter()
+            .any(|setting| setting.starts_with("machine.extensions"))
+    {
+        all.push("machine.extensions: another build of an extension applies only after machinectl reboot");
+    }
     all.sort();
     all.dedup();
     all
@@ -175,6 +186,7 @@ pub(super) fn describe(step: &Step, plan: &Plan) -> String {
             "update the config for the new versions"
         }
         Action::UpdateConfig => "update the config",
+        Action::SendExtensions => "send extension files",
         Action::Wait => "wait until healthy",
         Action::Enrol => "enrol, or install to disk from the installer image",
         Action::Bootstrap => "bootstrap a new cluster",
@@ -233,6 +245,11 @@ fn machine_details(machine: &SurveyedMachine, plan: &Plan) -> String {
             lines.push("~ a value that is not shown, such as a Secret in a manifest".to_owned());
         }
     }
+    let to_send = machine
+        .configured()
+        .into_iter()
+        .flat_map(|found| &found.extensions.to_send);
+    lines.extend(to_send.map(|file| format!("+ extension file: {file}")));
     let not_applied = machine
         .configured()
         .into_iter()

@@ -12,7 +12,7 @@ use machined_proto::v1::{
 };
 
 use super::observed::{ConfiguredMachine, Found, Survey, SurveyedMachine};
-use super::{ManagedCluster, compare};
+use super::{ManagedCluster, compare, extensions};
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::failure::{Failure, FailureKind};
@@ -95,7 +95,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     let forgotten = forgotten.into_iter();
     survey
         .machines
-        .extend(forgotten.map(|entry| surveyed(entry, Found::NotContacted)));
+        .extend(forgotten.map(|entry| surveyed(cluster, entry, Found::NotContacted)));
     let order: std::collections::HashMap<_, _> = entries
         .iter()
         .map(|entry| &entry.name)
@@ -177,7 +177,7 @@ async fn survey_machines(
             Some(target) => Box::pin(identify(cluster, entry, &target, upgrade_is_pending)).await,
             None => Found::NotContacted,
         };
-        surveyed(entry, found)
+        surveyed(cluster, entry, found)
     });
     let pending = futures_util::stream::iter(pending);
     pending
@@ -186,11 +186,12 @@ async fn survey_machines(
         .await
 }
 
-fn surveyed(entry: &MachineEntry, found: Found) -> SurveyedMachine {
+fn surveyed(cluster: &ManagedCluster, entry: &MachineEntry, found: Found) -> SurveyedMachine {
     SurveyedMachine {
         name: entry.name.clone(),
         role: entry.role,
         state: entry.state,
+        wanted_extensions: extensions::wanted_by(cluster, entry),
         found,
     }
 }
@@ -296,6 +297,7 @@ async fn observe(
     if entry.state != MachineState::Present {
         return Ok(machine);
     }
+    machine.extensions = extensions::observe(cluster, entry, link).await?;
     let is_behind = |(lowest, _)| lowest < cluster.file.kubernetes_minor;
     if machine
         .kubernetes_minors

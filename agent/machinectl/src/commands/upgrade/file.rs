@@ -1,38 +1,27 @@
 //! Reads a release file: a tar archive with a signed manifest, signing keys and the OS image parts
 //! (see image/release.sh).
 
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use machine_plan::release::ReleaseManifest;
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
-use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::failure::Failure;
 use crate::fetch::{download, file_sha256, parse_digest};
-use crate::files;
-
-/// How many bytes are uploaded per message.
-const CHUNK_SIZE: usize = 1 << 20;
-
-/// The maximum size in bytes of the manifest, key and signature files in a release.
-const MAX_METADATA_BYTES: u64 = 256 << 10;
+use crate::signed_archive::{Extent, SignedArchive};
 
 /// A release file that has been opened and indexed for upload.
 pub struct ReleaseFile {
-    path: PathBuf,
+    archive: SignedArchive,
     /// The OS version from the release's manifest.
     pub version: String,
-    /// The manifest, keys and signatures, which are sent before the image parts.
-    pub metadata: UpgradeWish,
-    /// The offset and length in bytes of each image part in the file.
-    parts: Vec<(u64, u64)>,
+    /// The level of the extensions that fit the release. Empty if the release supports none.
+    pub extension_level: String,
+    parts: Vec<Extent>,
     /// The temporary directory of a downloaded release, which is deleted on drop.
-    _download_dir: Option<tempfile::TempDir>,
+    download_dir: Option<tempfile::TempDir>,
 }
 
 impl ReleaseFile {
@@ -71,39 +60,34 @@ impl ReleaseFile {
                     .with_next_step("check the release's digest with whoever published it, and do not use a release file that does not match"));
             }
         }
-        let mut opened = read_release(&path)?;
-        opened._download_dir = fetched;
+        let mut opened = read_release(&path).map_err(|why| invalid_release(&path, &why))?;
+        opened.download_dir = fetched;
         Ok(opened)
+    }
+
+    /// Returns the manifest, keys and signatures, which are sent before the image parts.
+    pub fn metadata(&self) -> UpgradeWish {
+        self.archive.metadata.clone()
+    }
+
+    /// Returns the directory of a local release file.
+    pub fn directory(&self) -> Option<&Path> {
+        self.archive
+            .path
+            .parent()
+            .filter(|_| self.download_dir.is_none())
     }
 
     /// Returns the upload stream for a machine: the metadata, then the image parts in chunks.
     pub fn stream(&self) -> Result<ReceiverStream<PrepareUpgradeRequest>, Failure> {
-        let file = File::open(&self.path)
-            .map_err(|error| invalid_release(&self.path, &files::describe_io_error(&error)))?;
-        let (sender, receiver) = mpsc::channel(4);
-        let (metadata, parts) = (self.metadata.clone(), self.parts.clone());
-        tokio::task::spawn_blocking(move || {
-            let send = |part| {
-                sender
-                    .blocking_send(PrepareUpgradeRequest { part: Some(part) })
-                    .is_ok()
-            };
-            let mut sending = send(Part::Wish(metadata));
-            for (mut at, bytes) in parts {
-                let end = at + bytes;
-                while sending && at < end {
-                    let length = usize::try_from(end - at)
-                        .unwrap_or(CHUNK_SIZE)
-                        .min(CHUNK_SIZE);
-                    let mut chunk = vec![0; length];
-                    // A read error ends the stream early, and the machine then reports the missing
-                    // data.
-                    sending = file.read_exact_at(&mut chunk, at).is_ok() && send(Part::Blob(chunk));
-                    at += length as u64;
-                }
-            }
-        });
-        Ok(ReceiverStream::new(receiver))
+        let header = PrepareUpgradeRequest {
+            part: Some(Part::Wish(self.metadata())),
+        };
+        let to_message = |chunk| PrepareUpgradeRequest {
+            part: Some(Part::Blob(chunk)),
+        };
+        let stream = self.archive.stream(header, self.parts.clone(), to_message);
+        stream.map_err(|why| invalid_release(&self.archive.path, &why))
     }
 }
 
@@ -112,73 +96,34 @@ fn invalid_release(path: &Path, why: &str) -> Failure {
         .with_next_step("specify a release file, such as one built by `just release-file`")
 }
 
-fn read_release(path: &Path) -> Result<ReleaseFile, Failure> {
-    // Drop the tar error, because it quotes the file's content, and the file may be a config with
-    // secrets.
-    let fail = |_: std::io::Error| invalid_release(path, "not a release file");
-    let file = File::open(path)
-        .map_err(|error| invalid_release(path, &files::describe_io_error(&error)))?;
-    let length = file.metadata().map_err(fail)?.len();
-    let mut archive = tar::Archive::new(file);
-    let (mut metadata, mut found) = (UpgradeWish::default(), Vec::new());
-    for entry in archive.entries_with_seek().map_err(fail)? {
-        let mut entry = entry.map_err(fail)?;
-        let name = entry.path().map_err(fail)?.display().to_string();
-        let head = match name.as_str() {
-            "manifest.json" => &mut metadata.manifest,
-            "manifest.sig" => &mut metadata.manifest_signatures,
-            "keys.pem" => &mut metadata.keys,
-            "keys.sig" => &mut metadata.keys_signatures,
-            _ => {
-                found.push((name, entry.raw_file_position(), entry.size()));
-                continue;
-            }
-        };
-        (&mut entry)
-            .take(MAX_METADATA_BYTES)
-            .read_to_end(head)
-            .map_err(fail)?;
-    }
-    if metadata.manifest.is_empty() {
-        return Err(invalid_release(
-            path,
-            "not a release file: the archive has no manifest",
-        ));
-    }
-    // The signature is not checked here; each machine verifies it.
-    let manifest = ReleaseManifest::parse(&metadata.manifest)
-        .map_err(|why| invalid_release(path, &why.to_string()))?;
-    let mut parts = Vec::new();
-    for part in &manifest.parts {
-        let entry_of_part = found.iter().find(|(name, at, size)| {
-            *name == part.name && *size == part.bytes && at + size <= length
-        });
-        let (_, at, size) = entry_of_part.ok_or_else(|| {
-            invalid_release(
-                path,
-                &format!(
-                    "the release file is incomplete: {} is missing or has the wrong size",
-                    part.name
-                ),
-            )
-        })?;
-        parts.push((*at, *size));
-    }
+fn read_release(path: &Path) -> Result<ReleaseFile, String> {
+    let archive = SignedArchive::read(path, "a release file")?;
+    let manifest =
+        ReleaseManifest::parse(&archive.metadata.manifest).map_err(|why| why.to_string())?;
+    let parts = manifest
+        .parts
+        .iter()
+        .map(|part| archive.find(&part.name, part.bytes));
     Ok(ReleaseFile {
-        path: path.to_owned(),
+        parts: parts.collect::<Result<_, _>>()?,
+        archive,
         version: manifest.version.to_string(),
-        metadata,
-        parts,
-        _download_dir: None,
+        extension_level: manifest.extension_level,
+        download_dir: None,
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::path::PathBuf;
+
     use serde_json::json;
     use tokio_stream::StreamExt;
 
     use super::*;
+    use crate::files;
+    use crate::signed_archive::CHUNK_SIZE;
 
     fn write_release_file(folder: &Path, kernel: &[u8], declared_size: usize) -> PathBuf {
         let manifest = json!({

@@ -79,6 +79,13 @@ fn every_api_method_requires_the_expected_role() {
                 "machine.v1.KeyRotationService",
                 "StageKeys" | "AdvanceKeyRotation" | "StartKeyRotation" | "GetKeyRotationImpact",
             ) => ADMIN,
+            ("machine.v1.ExtensionService", "ListExtensions") => {
+                RequiredAccess::MachineOrRole(CallerRole::Reader)
+            }
+            ("machine.v1.ExtensionService", "GetExtension") => {
+                RequiredAccess::MachineOrRole(CallerRole::Admin)
+            }
+            ("machine.v1.ExtensionService", "PutExtension") => ADMIN,
             _ => panic!("{path}: add the role that may call this method to this test"),
         }
     };

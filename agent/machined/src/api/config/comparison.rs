@@ -20,6 +20,7 @@ pub(super) fn compare(active: &ConfigBundle, submitted: &ConfigBundle) -> v1::Co
     let arguments = &active.config.hardware().kernel_arguments;
     let booted = BootFacts {
         arguments: &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
+        extensions: Some(&active.config.hardware().extensions),
         memory: None,
     };
     let next_boot = changes_pending_reboot(&[&active.config], &config, &booted);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use machined_proto::v1::extension_service_server::ExtensionServiceServer;
 use machined_proto::v1::key_rotation_service_server::KeyRotationServiceServer;
 use machined_proto::v1::machine_service_server::MachineServiceServer;
 use machined_proto::v1::raid_service_server::RaidServiceServer;
@@ -15,6 +16,7 @@ use super::MachineHandler;
 use super::digest_mask::DigestMasker;
 use crate::api::authz::{CallerRole, RequiredAccess, required_access};
 use crate::api::budget::{KeyedRateLimiter, RateLimit};
+use crate::api::extensions::ExtensionApi;
 use crate::api::key_rotation::KeyRotationApi;
 use crate::api::limited::MessageSizeLimitRouter;
 use crate::api::raid::RaidApi;
@@ -37,8 +39,8 @@ const SIGNING_RATE: RateLimit = RateLimit {
     refill_interval: Duration::from_secs(600),
 };
 
-/// Builds the routes of a configured machine: the machine, rollout, RAID and key rotation services, metrics, health and
-/// reflection.
+/// Builds the routes of a configured machine: the machine, rollout, RAID, key rotation and extension services,
+/// metrics, health and reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board), Arc::clone(&parts.ledger));
@@ -58,6 +60,14 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
     let keys = MessageSizeLimitRouter {
         small: keys.clone().max_decoding_message_size(SMALL_MESSAGE_LIMIT),
         large: keys.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
+        needs_large_limit: is_admin_call,
+    };
+    let extensions = ExtensionServiceServer::new(ExtensionApi::new(parts.clone()));
+    let extensions = MessageSizeLimitRouter {
+        small: extensions
+            .clone()
+            .max_decoding_message_size(SMALL_MESSAGE_LIMIT),
+        large: extensions.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
         needs_large_limit: is_admin_call,
     };
     let machine = MachineHandler {
@@ -87,6 +97,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .add_service(rollouts)
         .add_service(raid)
         .add_service(keys)
+        .add_service(extensions)
         .add_service(health_service);
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(machined_proto::DESCRIPTORS)
@@ -95,6 +106,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .with_service_name("machine.v1.RolloutService")
         .with_service_name("machine.v1.RaidService")
         .with_service_name("machine.v1.KeyRotationService")
+        .with_service_name("machine.v1.ExtensionService")
         .with_service_name("grpc.health.v1.Health")
         .build_v1();
     match reflection {

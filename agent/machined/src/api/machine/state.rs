@@ -52,6 +52,10 @@ impl MachineHandler {
         let revert_at = self.parts.ledger.try_mode_generation_and_remaining_ms();
         let etcd_operation = self.parts.ledger.etcd_operation().ok().flatten();
         let operation = self.parts.operations.current_operation();
+        let system = self.parts.control.installed_versions();
+        let extensions = self.extension_state(&system);
+        let mut next_boot = self.next_boot_changes(generation, config);
+        next_boot.extend(extensions.describe_pending_change());
         v1::StatusResponse {
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
@@ -77,7 +81,8 @@ impl MachineHandler {
             looks: status.passes,
             last_event: self.parts.board.last_event_number(),
             revert_at_ms: revert_at.map_or(0, |(_, left)| now_ms().saturating_add_unsigned(left)),
-            next_boot: self.next_boot_changes(generation, config),
+            next_boot,
+            extensions: Some(machine_node::extensions::status_to_proto(&extensions)),
             going_down: match operation.as_ref().map(|operation| &operation.verb) {
                 Some(MachineOperationKind::Shutdown) => "shutdown".to_owned(),
                 Some(_) => "reboot".to_owned(),
@@ -100,9 +105,7 @@ impl MachineHandler {
                 .into_iter()
                 .map(encrypted_volume_to_proto)
                 .collect(),
-            system: Some(os_versions_and_upgrade_status(
-                &self.parts.control.installed_versions(),
-            )),
+            system: Some(os_versions_and_upgrade_status(&system)),
         }
     }
 
@@ -128,6 +131,7 @@ impl MachineHandler {
         let arguments = cmdline::config_arguments();
         let booted = BootFacts {
             arguments: &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
+            extensions: None,
             memory: facts::total_memory_kb(),
         };
         // Leave out settings that the kernel has rejected, because a reboot will not apply them.

@@ -5,7 +5,7 @@ use anyhow::anyhow;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use machine_node::upgrade::release::{self, InstalledVersions};
-use machine_pki::{ReleasePublicKeys, SignedManifest};
+use machine_pki::SignedManifest;
 use machine_plan::api_states::OsUpgradeState;
 use machine_plan::machine_operation::MachineOperationKind;
 use machine_plan::minor_versions::BundledMinorVersions;
@@ -155,18 +155,15 @@ impl MachineHandler {
         let entry = self.parts.ledger.active_config().ok_or_else(|| {
             refused("cannot verify the release: this machine has no config".to_owned())
         })?;
-        let config_keys = entry.bundle.config.extra_release_public_keys().join("\n");
-        let config_keys = ReleasePublicKeys::from_pem(config_keys.as_bytes()).unwrap_or_default();
-        let roots = std::fs::read(&system.roots_path).unwrap_or_default();
-        let roots = ReleasePublicKeys::from_pem(&roots).unwrap_or_default();
+        let keys = system.trusted_keys(&entry.bundle.config);
         let signed = SignedManifest {
             message: options.manifest,
             signatures: options.manifest_signatures,
             keys: options.keys,
             keys_signatures: options.keys_signatures,
         };
-        let verified_manifest = signed
-            .verify(&roots, system.min_keys_serial, &config_keys)
+        let verified_manifest = keys
+            .verify_signature(&signed)
             .map_err(|e| refused(e.to_string()))?;
         let manifest =
             ReleaseManifest::parse(verified_manifest).map_err(|e| refused(e.to_string()))?;
@@ -183,6 +180,12 @@ impl MachineHandler {
             config: &entry.bundle.config,
         };
         let mut problems = preflight_failures(&manifest, &context);
+        let coming = if options.dry_run {
+            options.coming_extensions
+        } else {
+            Vec::new()
+        };
+        problems.extend(self.extension_preflight(system, &manifest, &entry.bundle.config, coming));
         // During an open operation, staging could overwrite the version that is about to boot, or
         // be interrupted by the reboot.
         let open = self.parts.operations.current_operation();
@@ -250,7 +253,11 @@ impl MachineHandler {
             staging: self.staging_lock.try_lock().is_err(),
         };
         match preflight.check_can_boot_version(version) {
-            Ok(()) => self.missing_minor_version(system).await,
+            Ok(()) => {
+                let set =
+                    system.set_for_inactive_version(&self.parts.extensions, &self.parts.ledger);
+                self.missing_minor_version(system).await.or(set.err())
+            }
             Err(refusal) => Some(refusal.to_string()),
         }
     }
@@ -327,6 +334,23 @@ impl MachineHandler {
             .parse::<OsVersion>()
             .map_err(|e| invalid(e.to_string()))?;
         let system = self.parts.control.installed_versions();
+        let drain_options = power::DrainOptions {
+            drain_seconds: request.drain_seconds,
+            budget_seconds: request.budget_seconds,
+            max_grace_seconds: request.max_grace_seconds,
+            force: request.force,
+        };
+        let extensions = self.extension_state(&system);
+        if let Ok(set) = extensions.next_set()
+            && version == system.running
+            && !request.rollback
+            && set != extensions.active_set()
+        {
+            let drain = (drain_options, request.strict_drain);
+            return self
+                .submit_reboot_with_next_set(peer, &extensions, set, drain)
+                .await;
+        }
         let refused = match system.rollback_target_version() {
             Err(reason) if request.rollback => Some(reason.to_string()),
             _ => self.refusal_to_boot(&system, version).await,
@@ -342,12 +366,6 @@ impl MachineHandler {
             return self.audit_operation(record, Err(anyhow!(why))).await;
         }
         let health = self.parts.control.health_snapshot().await;
-        let drain_options = power::DrainOptions {
-            drain_seconds: request.drain_seconds,
-            budget_seconds: request.budget_seconds,
-            max_grace_seconds: request.max_grace_seconds,
-            force: request.force,
-        };
         let mut operation = power::build_operation(
             peer,
             MachineOperationKind::Upgrade {

@@ -74,6 +74,7 @@ pub(in crate::api) fn rollout_summary_to_proto(rollout: &Rollout) -> v1::Rollout
         step: count((at + 1).min(steps.len())),
         steps,
         rotates_keys: rollout.rotates_keys(),
+        extensions: rollout.extensions.builds.0.clone().into_iter().collect(),
         version: rollout.version.to_string(),
         state: rollout.phase.as_str().to_owned(),
         message: rollout.message.clone(),

@@ -1,7 +1,7 @@
 //! Tests the API calls that stage an OS release, upgrade to it and roll back.
 
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
-use data_encoding::BASE64;
+use aws_lc_rs::signature::Ed25519KeyPair;
+use machine_node::testing::extensions::public_key_pem;
 use machine_node::upgrade::release::InstalledVersions;
 use machine_node::upgrade::trial::{TrialOutcome, TrialRecord};
 use machine_plan::trial::HealthSnapshot;
@@ -13,7 +13,7 @@ const USR: &[u8] = b"a system";
 const IMAGE: &[u8] = b"a kernel image";
 
 /// Returns the first message of a release upload. `key` signs both the manifest and the key list.
-fn signed_header(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
+pub(super) fn signed_header(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
     let pem = public_key_pem(key);
     let manifest = machine_node::testing::manifest(version, USR, IMAGE);
     v1::UpgradeWish {
@@ -21,24 +21,13 @@ fn signed_header(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
         manifest,
         keys_signatures: key.sign(pem.as_bytes()).as_ref().to_vec(),
         keys: pem.into_bytes(),
-        dry_run: false,
+        ..Default::default()
     }
-}
-
-fn public_key_pem(key: &Ed25519KeyPair) -> String {
-    let head = [
-        0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
-    ];
-    let der = [&head[..], key.public_key().as_ref()].concat();
-    format!(
-        "-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n",
-        BASE64.encode(&der)
-    )
 }
 
 /// Starts the API of a machine that runs version 1.1.0, has enough free space and trusts `key` as a
 /// root key.
-async fn machine(key: &Ed25519KeyPair) -> (TestApiServer, tempfile::TempDir) {
+pub(super) async fn machine(key: &Ed25519KeyPair) -> (TestApiServer, tempfile::TempDir) {
     let (served, folder) = (start_api().await, tempfile::tempdir().unwrap());
     let roots = folder.path().join("roots.pem");
     machine_node::durable::write_atomically(&roots, public_key_pem(key).as_bytes(), 0o600).unwrap();
@@ -53,7 +42,7 @@ async fn machine(key: &Ed25519KeyPair) -> (TestApiServer, tempfile::TempDir) {
     (served, folder)
 }
 
-async fn upload_release(
+pub(super) async fn upload_release(
     client: &mut MachineClient,
     parts: Vec<Part>,
 ) -> Result<Vec<v1::PrepareUpgradeResponse>, tonic::Status> {

@@ -11,6 +11,7 @@ use machine_plan::render::etcd_peer_url;
 use machine_plan::stable_text::operation_ended_message;
 
 use super::{MIN_DELAY_BEFORE_SHUTDOWN, virtual_ip};
+use crate::extensions::ExtensionStore;
 use crate::host::logind;
 use crate::kube::access::access_for_drain;
 use crate::kube::drain::{self, DrainPreview, DrainSession};
@@ -242,7 +243,9 @@ impl Node {
         instance: &str,
     ) -> Result<(), ShutdownError> {
         let unit = match &operation.verb {
-            MachineOperationKind::Reboot | MachineOperationKind::Shutdown => return Ok(()),
+            MachineOperationKind::Reboot | MachineOperationKind::Shutdown => {
+                return self.prepare_changed_extensions(operation, instance).await;
+            }
             MachineOperationKind::Reset(wipe) => reset::store_wipe_request(wipe).map(|()| "reset"),
             MachineOperationKind::Upgrade { version, works } => {
                 let (version, by, works) = (*version, operation.by.clone(), works.clone());
@@ -255,6 +258,33 @@ impl Node {
             unit.map_err(ShutdownError::StoreBootRequest)?
         );
         self.systemd.start(&unit).await.map_err(ShutdownError::from)
+    }
+
+    /// Selects (`start`) or deselects (`stay`) the set of extensions that a reboot has requested.
+    async fn prepare_changed_extensions(
+        &self,
+        operation: &MachineOperation,
+        instance: &str,
+    ) -> Result<(), ShutdownError> {
+        let request = ExtensionStore::default().reboot_request();
+        let Some(request) = request.filter(|request| request.operation == operation.id) else {
+            return Ok(());
+        };
+        let step = if instance == "start" {
+            "extensions"
+        } else {
+            instance
+        };
+        let prepared = self
+            .systemd
+            .start(&format!("machined-release@{step}.service"))
+            .await;
+        if request.is_required {
+            return Ok(prepared?);
+        }
+        // A machine must be able to reboot even if its extensions cannot change.
+        self.report_failure("extensions", prepared);
+        Ok(())
     }
 }
 

@@ -19,6 +19,7 @@ use super::layout::{PartitionOffsets, PartitionSpec};
 use super::write::{self, InstallSource};
 use super::{InstallProgress, Installer, run_blocking, running_progress, state};
 use crate::boot;
+use crate::extensions::ExtensionStore;
 use crate::host::{firmware, image};
 use crate::ledger::Ledger;
 use crate::paths;
@@ -156,6 +157,7 @@ fn verify_copy(from: &Path, disk: &Path, start: u64) -> anyhow::Result<()> {
 pub(super) fn check_stored_config(
     var: &Path,
     own_image: Option<&OsImageVersions>,
+    level: &str,
 ) -> anyhow::Result<Vec<String>> {
     let dir = paths::path_under_state_mount(var, paths::LEDGER_DIR);
     if !dir.exists() {
@@ -192,6 +194,14 @@ pub(super) fn check_stored_config(
         pins.describe_first_unbundled_pin(config, &own_image.bundled_minors())
     }) {
         anyhow::bail!("the OS version on the installer image {why}");
+    }
+    let store = paths::path_under_state_mount(var, paths::EXTENSIONS_DIR);
+    let store = ExtensionStore::new(&store, Path::new(paths::EXTENSIONS_RUNTIME_DIR));
+    if let Err(missing) = store.read_state(&ledger).set_for_upgrade(level) {
+        anyhow::bail!(
+            "{}; if the machine no longer boots, reinstall the version that it ran",
+            missing.refusal_for("the OS version on the installer image")
+        );
     }
     Ok(config.hardware().kernel_arguments.clone())
 }
@@ -314,7 +324,13 @@ impl Installer {
         });
         read.await
             .context("cannot read the installer image, which may be damaged")?;
-        let check = |var: &Path| check_stored_config(var, image::running_image_versions().as_ref());
+        let check = |var: &Path| {
+            check_stored_config(
+                var,
+                image::running_image_versions().as_ref(),
+                &image::extension_level(),
+            )
+        };
         let arguments = installation.read_state(check).await?;
         // The second disk must not boot the old OS while the first disk is being rewritten.
         let second = installation.second_disk();

@@ -37,6 +37,22 @@ fn kept_os_version_is_the_new_one_if_the_trial_passed_and_the_old_one_if_it_fail
 }
 
 #[test]
+fn reinstall_is_refused_if_it_would_drop_an_extension() {
+    let var = tempfile::tempdir().unwrap();
+    let text = cluster()
+        .control_plane
+        .replacen("machine:\n", "machine:\n  extensions: [zfs]\n", 1);
+    let bundle = parse_and_validate(text.as_bytes()).unwrap();
+    let submission = ConfigSubmission::new(text, bundle, "medium".to_owned());
+    state::write_initial_state(var.path(), submission, &PreInstallFiles::default()).unwrap();
+    let error = reinstall::check_stored_config(var.path(), None, "0000000000000001").unwrap_err();
+    assert!(
+        error.to_string().contains("no file of the extension zfs"),
+        "{error}"
+    );
+}
+
+#[test]
 fn reinstall_rejects_unreadable_stored_config_or_incompatible_kubernetes_version() {
     let var = tempfile::tempdir().unwrap();
     let check_image = |image_version: &str| {
@@ -48,6 +64,7 @@ fn reinstall_rejects_unreadable_stored_config_or_incompatible_kubernetes_version
                     .unwrap()
                     .into(),
             ),
+            "",
         )
         .map_err(|why| why.to_string())
     };

@@ -36,12 +36,7 @@ pub fn check_secure_boot_signer(image: &Path, running: &Path) -> anyhow::Result<
     if !is_secure_boot_enabled() {
         return Ok(());
     }
-    let lists = TRUSTED_CERT_VARIABLES
-        .iter()
-        .filter_map(|name| read_variable(name));
-    let trusted: Vec<_> = lists
-        .flat_map(|list| parse_signature_lists(&list))
-        .collect();
+    let trusted = trusted_certificates();
     let read = |path: &Path| {
         read_signatures(path).with_context(|| {
             format!(
@@ -65,6 +60,21 @@ pub fn check_secure_boot_signer(image: &Path, running: &Path) -> anyhow::Result<
             .join(", ")
     );
     Ok(())
+}
+
+/// Returns the SHA-256 of each certificate that may sign kernel modules, or `None` if Secure Boot is off.
+pub fn secure_boot_certificate_digests() -> Option<Vec<String>> {
+    let digest = |der: &Vec<u8>| machine_plan::digest::digest(der);
+    is_secure_boot_enabled().then(|| trusted_certificates().iter().map(digest).collect())
+}
+
+fn trusted_certificates() -> Vec<Vec<u8>> {
+    let lists = TRUSTED_CERT_VARIABLES
+        .iter()
+        .filter_map(|name| read_variable(name));
+    lists
+        .flat_map(|list| parse_signature_lists(&list))
+        .collect()
 }
 
 /// Whether the new image has a trusted signer, or the running image has none. Each item of

@@ -20,7 +20,7 @@ use super::{StagingProgress, USR_PARTITION_PREFIX, inactive_version, report_prog
 use crate::files;
 use crate::host::systemd::Systemd;
 use crate::host::{image, programs};
-use crate::ledger::{self, ConfigEntry, GenerationMetadata, GenerationState, Ledger};
+use crate::ledger::{self, ConfigEntry, Ledger};
 use crate::paths;
 use crate::storage::disks::table;
 use crate::storage::system_disks;
@@ -176,18 +176,8 @@ fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<ConfigEntry>>> {
     let current = ledger
         .active_config()
         .context("this machine has no config to check against the other OS version")?;
-    let survives_reboot = |(_, state): &(GenerationMetadata, GenerationState)| {
-        matches!(state, GenerationState::Confirmed | GenerationState::Staged)
-    };
-    let generations = ledger
-        .list_generations()
-        .into_iter()
-        .filter(survives_reboot);
-    let next_boot = generations.map(|(generation, _)| generation.number).max();
-    let other = next_boot.filter(|number| *number != current.generation.number);
-    let other = other
-        .map(|number| ledger.generation_or_newest_if_zero(number))
-        .transpose()?;
+    let other = ledger.next_boot_config();
+    let other = other.filter(|entry| entry.generation.number != current.generation.number);
     Ok([current].into_iter().chain(other).collect())
 }
 

@@ -159,6 +159,8 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
             image: running.path.clone(),
             version: None,
             arguments: None,
+            extensions: boot_entries::last_good_entry(&entries, &running.path)
+                .and_then(|entry| entry.target.extensions.clone()),
         };
         boot_loader::add_entry(
             root,
@@ -178,13 +180,15 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces all boot entries with one that boots the running system without extra kernel arguments.
+/// Replaces all boot entries with one that boots the running system without extra kernel arguments
+/// or extensions.
 pub(super) fn reset_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
     let entries = boot_loader::list_and_repair_entries(root)?;
     let target = BootTarget {
         image: esp::find_kernel_image(root, usr)?.path,
         version: None,
         arguments: None,
+        extensions: None,
     };
     boot_loader::add_entry(
         root,
@@ -384,6 +388,7 @@ mod tests {
             let root = root.path();
             esp::tests::write_test_kernel_image(root, "usrhash=0 quiet");
             let running = BootTarget {
+                extensions: None,
                 image: "EFI/Linux/machined-1.efi".into(),
                 version: None,
                 arguments: None,
@@ -434,6 +439,7 @@ mod tests {
             let root = root.path();
             esp::tests::write_test_kernel_image(root, "usrhash=0 quiet");
             let old = BootTarget {
+                extensions: None,
                 image: "EFI/machined/old.efi".into(),
                 version: None,
                 arguments: None,
@@ -447,6 +453,7 @@ mod tests {
             )
             .unwrap();
             let running = BootTarget {
+                extensions: None,
                 image: "EFI/Linux/machined-1.efi".into(),
                 version: None,
                 arguments: None,

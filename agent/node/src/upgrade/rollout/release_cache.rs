@@ -47,6 +47,8 @@ pub struct ReleaseCacheWriter {
 pub struct CachedRelease {
     metadata: UpgradeWish,
     parts: Vec<PathBuf>,
+    /// The level of the extensions that fit the release.
+    pub extension_level: String,
 }
 
 /// A release could not be cached. `E` is the error type of the stream that delivers the release.
@@ -76,8 +78,13 @@ impl ReleaseCache {
         let [keys, keys_signatures, manifest_signatures, manifest] =
             METADATA_FILES.map(|name| std::fs::read(self.dir.join(name)).ok());
         let manifest = manifest.filter(|manifest| digest(manifest) == wanted)?;
-        let parts = ReleaseManifest::parse(&manifest).ok()?.parts;
+        let ReleaseManifest {
+            parts,
+            extension_level,
+            ..
+        } = ReleaseManifest::parse(&manifest).ok()?;
         Some(CachedRelease {
+            extension_level,
             parts: parts
                 .iter()
                 .map(|part| self.dir.join(PARTS_DIR).join(&part.name))
@@ -87,7 +94,7 @@ impl ReleaseCache {
                 manifest_signatures: manifest_signatures?,
                 keys: keys?,
                 keys_signatures: keys_signatures?,
-                dry_run: false,
+                ..UpgradeWish::default()
             },
         })
     }
@@ -265,6 +272,7 @@ mod tests {
         let cache = ReleaseCache::new(&scratch.path().join("rollout"));
         let (usr, kernel) = (vec![1; 300 << 10], vec![2; 7]);
         let head = UpgradeWish {
+            coming_extensions: Default::default(),
             manifest: manifest("1.2.0", &usr, &kernel),
             manifest_signatures: b"signed".to_vec(),
             keys: b"keys".to_vec(),

@@ -2,6 +2,7 @@
 //! only calls that every upgradable release supports.
 
 mod error;
+mod extensions;
 mod key_rotation;
 mod minors;
 
@@ -486,6 +487,7 @@ fn report_from_status(
         cancel_reason: None,
         minors: None,
         rotation: None,
+        extensions: crate::extensions::report_from_proto(status.extensions.unwrap_or_default()),
         not_ready: if status.looked_at == status.generation {
             unsettled_stage.map(|stage| format!("{}: {}", stage.name, stage.message))
         } else {

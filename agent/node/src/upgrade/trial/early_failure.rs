@@ -84,6 +84,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         let target = BootTarget {
+            extensions: None,
             image: "new".to_owned(),
             version: None,
             arguments: None,

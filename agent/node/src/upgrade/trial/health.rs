@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
+use crate::extensions::{ExtensionStore, sample_extension_health};
 use crate::host::systemd::Systemd;
 use crate::kube::KubeApi;
 use crate::ledger::{ConfigEntry, Ledger};
@@ -56,6 +57,11 @@ pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
         etcd::check_http_health_endpoint(local(KUBELET_HEALTH_PORT), "/healthz"),
         Box::pin(control_plane_health(entry.as_deref())),
     );
+    let extensions = Box::pin(sample_extension_health(
+        &systemd,
+        ExtensionStore::default().report(),
+    ))
+    .await;
     let units = || {
         CHECKED_UNITS
             .iter()
@@ -76,7 +82,9 @@ pub async fn sample_health(ledger: Option<&Ledger>) -> HealthSample {
                 (ETCD_CHECK_NAME, control_plane.etcd_healthy),
                 (API_SERVER_CHECK_NAME, control_plane.api_server_ready),
             ])),
+            extensions: extensions.passing.clone(),
         },
+        extensions,
         restarts: units()
             .map(|(name, unit)| (name.to_owned(), unit.restarts))
             .collect(),

@@ -10,6 +10,7 @@ use super::super::{
     MachineStatusReport, OperationInProgress, RequestOutcome, RotationProgress, RotationStep,
     TrialBootState,
 };
+use crate::extensions::ExtensionSet;
 use crate::key_rotation::RotationPass;
 use crate::minor_versions::{
     DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus, VersionedComponent,
@@ -72,6 +73,9 @@ pub(super) struct SimulatedMachine {
     /// The pass that the machine has entered in each scope, and the time from which its components
     /// run with the keys of that pass.
     pub passes: BTreeMap<RotationScope, (RotationPass, u64)>,
+    /// The extensions to roll back to, from the request of a reboot with other extensions until the
+    /// end of their trial.
+    previous_extensions: Option<ExtensionSet>,
 }
 
 pub(super) fn old_version() -> OsVersion {
@@ -125,6 +129,7 @@ impl SimulatedMachine {
             restarts: 0,
             minor_upgrade: None,
             passes: BTreeMap::new(),
+            previous_extensions: None,
         }
     }
 
@@ -146,6 +151,9 @@ impl SimulatedMachine {
         report.rotation = Some(passes.map(|(scope, one)| (*scope, progress(one))).collect());
         match self.state {
             SimulatedState::Off { .. } => return Err("no route to host".to_owned()),
+            SimulatedState::TrialBoot { .. } if self.previous_extensions.is_some() => {
+                report.extensions.on_trial = true;
+            }
             SimulatedState::TrialBoot { .. } => {
                 report.trial = TrialBootState::InProgress(String::new())
             }
@@ -165,7 +173,16 @@ impl SimulatedMachine {
         Ok(report)
     }
 
-    pub fn prepare(&mut self, generation: u64) -> RequestOutcome {
+    pub fn prepare(&mut self, generation: u64, builds: &ExtensionSet) -> RequestOutcome {
+        if self.is_on() {
+            let extensions = &mut self.report.extensions;
+            let wanted = builds
+                .0
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| extensions.wanted.contains(name));
+            extensions.next.0.extend(wanted);
+        }
         match self.state {
             _ if self.failure == Some(InjectedFailure::ConfigRejected) => RequestOutcome::Refused(
                 "version 1.2.0 does not accept this machine's config".to_owned(),
@@ -200,6 +217,20 @@ impl SimulatedMachine {
             },
             true,
         );
+        RequestOutcome::Accepted
+    }
+
+    pub fn reboot_with_next_extensions(&mut self, now: u64) -> RequestOutcome {
+        let extensions = &self.report.extensions;
+        if !matches!(self.state, SimulatedState::Up { .. }) || extensions.next == extensions.active
+        {
+            return RequestOutcome::TransientFailure(
+                "the machine has no other extensions to boot".to_owned(),
+            );
+        }
+        self.previous_extensions = Some(extensions.active.clone());
+        let until = now + self.reboot_seconds / 3;
+        (self.state, self.unavailable) = (SimulatedState::Draining { until }, true);
         RequestOutcome::Accepted
     }
 
@@ -337,6 +368,7 @@ impl SimulatedMachine {
         if std::mem::take(&mut self.trial_boot_pending) {
             (self.report.running, self.report.inactive_version) =
                 (new_version(), Some(old_version()));
+            self.report.extensions.active = self.report.extensions.next.clone();
             self.state = SimulatedState::TrialBoot { since: now };
         }
     }
@@ -368,10 +400,20 @@ impl SimulatedMachine {
         {
             None => {}
             Some(TrialResult::Healthy) => {
+                (self.previous_extensions, self.report.extensions.failed) = (None, None);
                 (self.state, self.report.trial) =
                     (self.state_after_boot(now), TrialBootState::Finished)
             }
             Some(TrialResult::Unhealthy(reason) | TrialResult::Inconclusive(reason)) => {
+                if let Some(previous) = self.previous_extensions.take() {
+                    let extensions = &mut self.report.extensions;
+                    extensions.failed =
+                        Some((std::mem::replace(&mut extensions.active, previous), reason));
+                    self.state = SimulatedState::Off {
+                        until: now + self.reboot_seconds,
+                    };
+                    return;
+                }
                 (self.report.running, self.report.inactive_version) =
                     (old_version(), Some(new_version()));
                 (self.state, self.report.trial) = (

@@ -53,6 +53,7 @@ pub(super) struct World {
 
 pub(super) fn rollout_request(options: RolloutSettings) -> RolloutRequest {
     RolloutRequest {
+        extensions: Default::default(),
         version: new_version(),
         digest: "0a".repeat(32),
         target_minors: TargetMinorVersions::default(),
@@ -302,9 +303,11 @@ impl World {
             .preparing
             .extract_if(.., |_, (until, _)| *until <= now)
         {
-            agent
-                .answers
-                .insert(machine.clone(), self.machine(&machine).prepare(generation));
+            agent.answers.insert(
+                machine.clone(),
+                self.machine(&machine)
+                    .prepare(generation, &record.extensions.builds),
+            );
         }
         let reports_by_name = record.machines_to_query(agent.passes);
         let reports_by_name = reports_by_name.iter().map(|one| {
@@ -379,6 +382,9 @@ impl World {
                         RolloutStep::MinorUpgrade(minor_upgrade) => {
                             self.assert_minor_upgrade_is_safe(minor_upgrade);
                             self.machine(&machine).upgrade_minor(minor_upgrade, now)
+                        }
+                        RolloutStep::Extensions(_) => {
+                            self.machine(&machine).reboot_with_next_extensions(now)
                         }
                         RolloutStep::OsUpgrade(_) => self.machine(&machine).upgrade(now),
                     };

@@ -198,7 +198,7 @@ fn worker_requests_its_role_label_and_a_control_plane_sets_it() {
         "machine:\n  kubelet: {nodeLabels: {node-role.kubernetes.io/worker: yes, tier: a}}\n";
     let bundle =
         machine_config::parse_and_validate(document.replacen("machine:\n", label, 1).as_bytes());
-    let marks = desired_node_metadata(&bundle.unwrap().config);
+    let marks = desired_node_metadata(&bundle.unwrap().config, &Default::default());
     let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     assert_eq!(marks.labels, [pair("tier", "a")].into());
     assert_eq!(

@@ -228,9 +228,10 @@ fn desired(config: &MachineConfig) -> DesiredState {
 }
 
 /// Settings whose effects last until the next reboot, as the machine's status reports.
-const UNTIL_BOOT: [&str; 7] = [
+const UNTIL_BOOT: [&str; 8] = [
     "cluster.apiServer.certSANs",
     "cluster.nodeLoadBalancer",
+    "machine.extensions",
     "machine.kernelArguments",
     "machine.kernelModules",
     "machine.sysctls",
@@ -256,6 +257,7 @@ fn removing_all_optional_settings_leaves_only_namespaces_and_changes_pending_reb
         let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
         let booted = BootFacts {
             arguments: &arguments,
+            extensions: Some(&first.hardware().extensions),
             memory: None,
         };
         assert_eq!(changes_pending_reboot(&[&first], &first, &booted), []);

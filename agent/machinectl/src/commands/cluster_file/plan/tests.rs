@@ -61,6 +61,7 @@ impl World {
 
     fn add(&mut self, name: &str) {
         self.survey.machines.push(SurveyedMachine {
+            wanted_extensions: Default::default(),
             name: name.to_owned(),
             role: match &name[..1] {
                 "c" => Role::ControlPlane,
@@ -409,4 +410,35 @@ fn machines_reboot_only_on_request() {
     assert_eq!(world.steps(), "UpdateConfig c2");
     world.goal.reboot = true;
     assert_eq!(world.steps(), "UpdateConfig c2 | Reboot c2, Reboot w1");
+}
+
+#[test]
+fn extension_files_follow_the_configs_and_a_name_without_a_file_blocks_the_plan() {
+    let mut world = World::running("c1 w1");
+    world.change("w1");
+    world.machine("w1").wanted_extensions = vec!["zfs".to_owned()];
+    world.configured("w1").extensions.level = Some("old".to_owned());
+    world.goal.extension_files = vec![("zfs".to_owned(), "new".to_owned())];
+    assert_eq!(world.plan().blockers[0].kind, BlockerKind::MissingExtension);
+    // The worker can fetch a file from the control plane.
+    world.configured("c1").extensions.stored = vec![("zfs".to_owned(), "old".to_owned())];
+    assert_eq!(world.steps(), "UpdateConfig w1");
+    let extensions = &mut world.configured("w1").extensions;
+    (extensions.to_send, extensions.will_change) = (vec!["zfs 2".to_owned()], true);
+    world.goal.reboot = true;
+    assert_eq!(
+        world.steps(),
+        "UpdateConfig w1 | SendExtensions w1 | Reboot w1"
+    );
+}
+
+#[test]
+fn extensions_that_one_machine_has_rolled_back_are_not_booted_on_the_next() {
+    let mut world = World::running("c1 w1 w2");
+    world.goal.reboot = true;
+    world.configured("w1").extensions.refusal = Some("the machine crashed".to_owned());
+    world.configured("w2").pending_reboot = vec!["machine.extensions".to_owned()];
+    assert_eq!(world.plan().blockers[0].kind, BlockerKind::ExtensionsFailed);
+    world.configured("w1").extensions.will_change = true;
+    assert_eq!(world.steps(), "Reboot w1, Reboot w2");
 }

@@ -67,6 +67,7 @@ fn upgrade_on_two_disks_ends_with_the_same_version_on_both_after_any_power_cut()
             }
             esp::tests::write_test_kernel_image_at(roots[0], NEW_IMAGE, "usrhash=new");
             let target = BootTarget {
+                extensions: None,
                 image: NEW_IMAGE.to_owned(),
                 version: Some("2.0.0".parse().unwrap()),
                 arguments: None,

@@ -1,0 +1,88 @@
+//! Compares a machine's extensions with the files that the cluster file provides.
+
+use std::path::Path;
+
+use machine_config::cluster_file::MachineEntry;
+
+use super::ManagedCluster;
+use super::observed::MachineExtensions;
+use crate::client::ApiConnection;
+use crate::cluster_file::ClusterFile;
+use crate::commands::extension::delivery::{self, Delivery, Needs};
+use crate::commands::extension::file::ExtensionFiles;
+use crate::commands::extension::refusal;
+use crate::failure::Failure;
+
+/// Opens the files in `extensionFiles` and, if a config names an extension, those beside the release.
+pub(super) fn open_files(file: &ClusterFile) -> Result<Delivery, Failure> {
+    let files = ExtensionFiles::open(&file.definition.extension_files)?;
+    let mut delivery = Delivery::new(
+        files,
+        file.configs.values().map(|rendered| &rendered.config),
+    );
+    if let Some(release) = file
+        .definition
+        .release
+        .as_ref()
+        .filter(|_| !delivery.names.is_empty())
+    {
+        // The parent of a URL is no directory, so nothing is found there.
+        delivery
+            .files
+            .add_beside_release(Path::new(&release.file).parent(), None)?;
+    }
+    Ok(delivery)
+}
+
+/// Returns the names in a machine's config, as the cluster file has it.
+pub(super) fn wanted_by(cluster: &ManagedCluster, entry: &MachineEntry) -> Vec<String> {
+    let rendered = cluster.file.configs.get(&entry.name);
+    rendered
+        .map(|rendered| rendered.config.hardware().extensions.clone())
+        .unwrap_or_default()
+}
+
+/// Observes the extensions of a configured machine. A machine that needs none is not asked.
+pub(super) async fn observe(
+    cluster: &ManagedCluster,
+    entry: &MachineEntry,
+    link: &ApiConnection,
+) -> Result<MachineExtensions, Failure> {
+    let Delivery { files, names } = &cluster.extensions;
+    let rendered = cluster
+        .file
+        .configs
+        .get(&entry.name)
+        .filter(|_| !names.is_empty());
+    let needs = rendered.map(|rendered| Needs::of_config(&rendered.config, names));
+    let Some(needs) = needs.filter(|needs| !needs.wanted.is_empty() || needs.shared.is_some())
+    else {
+        return Ok(MachineExtensions::default());
+    };
+    let listed = delivery::list(link).await?;
+    let Some(status) = &listed.status else {
+        return Ok(MachineExtensions::default());
+    };
+    let transfers = needs.transfers(files, &listed, &status.level);
+    let mut activated = transfers
+        .iter()
+        .filter(|transfer| transfer.activate)
+        .map(|transfer| &transfer.file.build);
+    let to_send = transfers.iter().map(|transfer| {
+        format!(
+            "{} {}",
+            transfer.file.build.name, transfer.file.build.version
+        )
+    });
+    Ok(MachineExtensions {
+        level: Some(status.level.clone()),
+        stored: listed
+            .files
+            .iter()
+            .map(|file| (file.name.clone(), file.level.clone()))
+            .collect(),
+        to_send: to_send.collect(),
+        will_change: activated.any(|build| status.active.get(&build.name) != Some(&build.id)),
+        refusal: refusal(status).map(str::to_owned),
+    })
+}

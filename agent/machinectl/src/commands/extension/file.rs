@@ -1,0 +1,237 @@
+//! Finds and reads extension files, which `image/extension.sh` builds.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use machine_plan::extensions::ExtensionManifest;
+use machined_proto::v1::extension_part::Part;
+use machined_proto::v1::{self, ExtensionHeader, ExtensionPart};
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::commands::upgrade::file::ReleaseFile;
+use crate::failure::Failure;
+use crate::files;
+use crate::signed_archive::{Extent, SignedArchive};
+
+/// Files with this suffix are found in directories.
+const SUFFIX: &str = "extension";
+
+/// How a file was found. If two files have the same name and level, the later variant wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    BesideRelease,
+    InDirectory,
+    Named,
+}
+
+/// An extension file that has been opened for upload.
+#[derive(Debug)]
+pub struct ExtensionFile {
+    pub build: v1::ExtensionFile,
+    archive: SignedArchive,
+    image: Extent,
+    origin: Origin,
+}
+
+impl ExtensionFile {
+    fn read(path: &Path, origin: Origin) -> Result<Self, String> {
+        let archive = SignedArchive::read(path, "an extension file")?;
+        let bytes = &archive.metadata.manifest;
+        let manifest = ExtensionManifest::parse(bytes).map_err(|error| error.to_string())?;
+        Ok(Self {
+            image: archive.find("image", manifest.image.bytes)?,
+            build: v1::ExtensionFile {
+                name: manifest.name,
+                version: manifest.version,
+                level: manifest.level,
+                id: machine_plan::digest::digest(bytes),
+                bytes: manifest.image.bytes,
+                received_ms: 0,
+            },
+            archive,
+            origin,
+        })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.archive.path
+    }
+
+    /// Whether the user named this very file, rather than its directory.
+    pub fn is_named(&self) -> bool {
+        self.origin == Origin::Named
+    }
+
+    /// Returns the upload stream. `header` has the options, and gets the file's manifest and signatures.
+    pub(super) fn stream(
+        &self,
+        header: ExtensionHeader,
+        with_image: bool,
+    ) -> Result<ReceiverStream<ExtensionPart>, Failure> {
+        let v1::UpgradeWish {
+            manifest,
+            manifest_signatures,
+            keys,
+            keys_signatures,
+            ..
+        } = self.archive.metadata.clone();
+        let header = ExtensionHeader {
+            manifest,
+            manifest_signatures,
+            keys,
+            keys_signatures,
+            ..header
+        };
+        let header = ExtensionPart {
+            part: Some(Part::Header(header)),
+        };
+        let to_message = |chunk| ExtensionPart {
+            part: Some(Part::Blob(chunk)),
+        };
+        let stream = self.archive.stream(
+            header,
+            Vec::from_iter(with_image.then_some(self.image)),
+            to_message,
+        );
+        stream.map_err(|why| invalid_file(self.path(), &why))
+    }
+}
+
+fn invalid_file(path: &Path, why: &str) -> Failure {
+    Failure::usage(format!("{}: {why}", path.display()))
+        .with_next_step("specify an extension file, such as one built by `just extension`")
+}
+
+/// The extension files of one command, at most one for each name and level.
+#[derive(Debug, Default)]
+pub struct ExtensionFiles(BTreeMap<(String, String), ExtensionFile>);
+
+impl ExtensionFiles {
+    /// Opens files, and the extension files in directories.
+    pub fn open(paths: &[PathBuf]) -> Result<Self, Failure> {
+        let (directories, named): (Vec<_>, Vec<_>) = paths.iter().partition(|path| path.is_dir());
+        let mut found: Vec<_> = named
+            .into_iter()
+            .map(|path| (path.clone(), Origin::Named))
+            .collect();
+        for directory in directories {
+            let paths = list_directory(directory).map_err(|why| invalid_file(directory, &why))?;
+            if paths.is_empty() {
+                return Err(invalid_file(
+                    directory,
+                    &format!("the directory has no *.{SUFFIX} file"),
+                ));
+            }
+            found.extend(paths.into_iter().map(|path| (path, Origin::InDirectory)));
+        }
+        let mut files = Self::default();
+        for (path, origin) in found {
+            files.insert(
+                ExtensionFile::read(&path, origin).map_err(|why| invalid_file(&path, &why))?,
+            )?;
+        }
+        Ok(files)
+    }
+
+    /// Opens `paths` and the files beside a release, and keeps those that fit the release.
+    pub fn for_release(paths: &[PathBuf], release: &ReleaseFile) -> Result<Self, Failure> {
+        let (mut files, level) = (Self::open(paths)?, &release.extension_level);
+        files.add_beside_release(release.directory(), Some(level))?;
+        files.keep_level(level, &format!("version {}", release.version))?;
+        Ok(files)
+    }
+
+    /// Adds the files in a release's directory, optionally only those of one level. The user has not asked
+    /// for them, so an unreadable one is only a warning. A machine that needs it refuses the release.
+    pub fn add_beside_release(
+        &mut self,
+        directory: Option<&Path>,
+        level: Option<&str>,
+    ) -> Result<(), Failure> {
+        for path in directory.into_iter().flat_map(list_directory).flatten() {
+            match ExtensionFile::read(&path, Origin::BesideRelease) {
+                Ok(file) if level.is_some_and(|level| level != file.build.level) => {}
+                Ok(file) => self.insert(file)?,
+                Err(why) => crate::tell!("warning: ignoring {}: {why}", path.display()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the files of other levels. Fails if the user has named one, and no file replaces it.
+    pub fn keep_level(&mut self, level: &str, system: &str) -> Result<(), Failure> {
+        let is_useless =
+            |file: &&ExtensionFile| file.is_named() && self.find(&file.build.name, level).is_none();
+        if let Some(file) = self.iter().find(is_useless) {
+            return Err(wrong_level(file, system, level));
+        }
+        self.0.retain(|(_, own), _| own == level);
+        Ok(())
+    }
+
+    /// Files must be inserted with the highest [`Origin`] first.
+    fn insert(&mut self, file: ExtensionFile) -> Result<(), Failure> {
+        let key = (file.build.name.clone(), file.build.level.clone());
+        match self.0.get(&key) {
+            Some(other) if other.origin == file.origin && other.build.id != file.build.id => {
+                let [first, second] = [other, &file].map(|file| file.path().display());
+                Err(Failure::usage(format!(
+                    "{first} and {second} are different builds of the extension {} for the same OS",
+                    key.0
+                ))
+                .with_next_step(
+                    "name only one of the files, or move the other one out of the directory",
+                ))
+            }
+            Some(_) => Ok(()),
+            None => {
+                self.0.insert(key, file);
+                Ok(())
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &ExtensionFile> {
+        self.0.values()
+    }
+
+    pub fn find(&self, name: &str, level: &str) -> Option<&ExtensionFile> {
+        self.0.get(&(name.to_owned(), level.to_owned()))
+    }
+}
+
+/// Returns the error for a file that does not fit `system`, such as "version 1.2.0".
+pub(super) fn wrong_level(file: &ExtensionFile, system: &str, level: &str) -> Failure {
+    let needs = match level {
+        "" => "supports no extensions".to_owned(),
+        level => format!("needs level {level}"),
+    };
+    Failure::refused(format!(
+        "{} is built for level {}, but {system} {needs}",
+        file.path().display(),
+        file.build.level
+    ))
+    .with_next_step(
+        "use the extension file of that OS release, or build the extension with that release's kit",
+    )
+}
+
+fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, String> {
+    // The parent of a bare file name is the empty path.
+    let entries = std::fs::read_dir(Path::new(".").join(directory));
+    let entries = entries
+        .map_err(|error| files::describe_io_error(&error))?
+        .flatten();
+    // macOS writes `._NAME` files with metadata to some file systems.
+    let visible = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    let paths = visible.map(|entry| directory.join(entry.file_name()));
+    let mut paths: Vec<_> = paths
+        .filter(|path| path.extension().is_some_and(|suffix| suffix == SUFFIX))
+        .collect();
+    paths.sort();
+    Ok(paths)
+}

@@ -1,0 +1,129 @@
+//! Tests which files the commands find, and which of them each machine gets.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::delivery::Needs;
+use super::*;
+
+const OLD: &str = "0000000000000001";
+const NEW: &str = "0000000000000002";
+
+fn write_extension(path: &Path, name: &str, level: &str, version: &str) -> PathBuf {
+    let manifest = json!({
+        "format": 1, "product": "machined-extension", "architecture": "x86-64", "name": name, "version": version, "level": level,
+        "image": { "bytes": 2000, "sha256": "a".repeat(64), "hashOffset": 1, "rootHash": "a".repeat(64) },
+    });
+    let mut archive = tar::Builder::new(std::fs::File::create(path).unwrap());
+    for (name, content) in [
+        ("manifest.json", manifest.to_string().as_bytes()),
+        ("image", &[0; 2000]),
+    ] {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(content.len() as u64);
+        header.set_cksum();
+        archive.append_data(&mut header, name, content).unwrap();
+    }
+    archive.finish().unwrap();
+    path.to_owned()
+}
+
+#[test]
+fn named_file_wins_and_two_builds_in_one_directory_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path().to_owned();
+    let first = write_extension(&directory.join("a.extension"), "zfs", OLD, "1");
+    write_extension(&directory.join("b.extension"), "zfs", OLD, "2");
+    let error = ExtensionFiles::open(std::slice::from_ref(&directory))
+        .unwrap_err()
+        .message;
+    assert!(
+        error.contains("different builds of the extension zfs"),
+        "{error}"
+    );
+    let mut files = ExtensionFiles::open(&[directory, first]).unwrap();
+    assert_eq!(files.find("zfs", OLD).unwrap().build.version, "1");
+    let error = files.keep_level(NEW, "version 2.0.0").unwrap_err().message;
+    assert!(
+        error.ends_with(&format!(
+            "is built for level {OLD}, but version 2.0.0 needs level {NEW}"
+        )),
+        "{error}"
+    );
+}
+
+#[test]
+fn invalid_extension_file_is_refused_with_its_path_and_the_reason() {
+    let directory = tempfile::tempdir().unwrap();
+    let error = |path: &Path| {
+        ExtensionFiles::open(&[path.to_owned()])
+            .unwrap_err()
+            .message
+    };
+    assert!(error(directory.path()).ends_with("has no *.extension file"));
+    assert_eq!(
+        error(Path::new("/dev/zero")),
+        "/dev/zero: not an extension file"
+    );
+    let path = write_extension(&directory.path().join("zfs.extension"), "zfs", OLD, "1");
+    std::fs::File::options()
+        .write(true)
+        .open(&path)
+        .unwrap()
+        .set_len(2048)
+        .unwrap();
+    assert!(error(&path).ends_with(
+        "zfs.extension: the file is incomplete: image is missing or has the wrong size"
+    ));
+}
+
+#[test]
+fn machine_gets_only_its_own_extensions_and_a_control_plane_also_those_of_other_machines() {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, level) in [("lvm", OLD), ("zfs", OLD), ("zfs", NEW), ("unused", OLD)] {
+        write_extension(
+            &directory.path().join(format!("{name}-{level}.extension")),
+            name,
+            level,
+            "1",
+        );
+    }
+    let files = ExtensionFiles::open(&[directory.path().to_owned()]).unwrap();
+    let (wanted, in_cluster) = (
+        ["lvm".to_owned()],
+        BTreeSet::from(["lvm", "zfs"].map(str::to_owned)),
+    );
+    let sent = |shared, listed: &ListExtensionsResponse| {
+        let transfers = Needs {
+            wanted: &wanted,
+            shared,
+        }
+        .transfers(&files, listed, OLD)
+        .into_iter();
+        transfers
+            .map(|one| format!("{} {}", one.file.build.name, one.activate))
+            .collect::<Vec<_>>()
+    };
+    let mut listed = ListExtensionsResponse::default();
+    assert_eq!(sent(None, &listed), ["lvm true"]);
+    assert_eq!(
+        sent(Some(&in_cluster), &listed),
+        ["lvm true", "zfs false", "zfs false"]
+    );
+    listed.files = files.iter().map(|file| file.build.clone()).collect();
+    let next = [("lvm".to_owned(), listed.files[0].id.clone())].into();
+    listed.status = Some(ExtensionStatus {
+        next,
+        wanted: vec!["gpu".to_owned()],
+        ..ExtensionStatus::default()
+    });
+    assert_eq!(sent(Some(&in_cluster), &listed), [""; 0]);
+    let states: Vec<_> = describe_extensions(&listed)
+        .iter()
+        .map(|one| one.state)
+        .collect();
+    assert_eq!(
+        states,
+        ["needs-reboot", "stored", "stored", "stored", "missing"]
+    );
+}
