@@ -10,6 +10,7 @@ mod documents;
 mod encryption;
 mod environment;
 mod expression;
+mod extensions;
 mod features;
 mod images;
 mod install;

@@ -569,10 +569,10 @@ fn register_with_taints_is_imported_and_nvidia_module_and_user_volume_are_report
             &control_plane_with(&document("UserVolumeConfig", volume)),
             patch,
         ],
-        &["taints:", "example.com/gpu", "nvme_tcp"],
-        &["nvidia", "registerWithTaints"],
+        &["taints:", "example.com/gpu", "nvme_tcp", "extensions:"],
+        &["nvidia_uvm", "registerWithTaints"],
         &[
-            "nvidia_uvm is not in the OS image",
+            "the extension nvidia replaces this",
             "use the directory /var/mnt/longhorn",
         ],
     );
@@ -619,4 +619,28 @@ fn tpm_encryption_is_imported_and_other_key_types_are_explained() {
     ];
     assert_imports(&[&others], &[], &["encryption:", "correct-horse"], &reasons);
     assert!(!import(&[&others]).unwrap().1.contains("correct-horse"));
+}
+
+#[test]
+fn talos_extensions_and_their_modules_become_extensions_where_there_is_an_equivalent() {
+    let patch = "machine:
+  install:
+    extensions:
+      - image: ghcr.io/siderolabs/i915-ucode:20240115
+      - image: ghcr.io/siderolabs/gvisor:20231214.0-v1.6.4@sha256:0a
+      - image: ghcr.io/siderolabs/xen-guest-agent:0.4.0
+      - image: ghcr.io/siderolabs/iscsi-tools:v0.1.4
+  kernel:
+    modules: [{name: i915}, {name: zfs, parameters: [zfs_arc_max=1024]}, {name: apex}]
+";
+    assert_imports(
+        &[&control_plane_with(""), patch],
+        &["intel-gpu", "gvisor", "zfs zfs_arc_max=1024"],
+        &["i915", "apex", "xen"],
+        &[
+            "no equivalent of this Talos extension",
+            "machine.iscsi.enabled",
+            "apex is not in the OS image",
+        ],
+    );
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
 use super::super::state::ImportState;
-use super::expression;
+use super::{expression, extensions};
 
 pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState) {
     let to = field_path(&["machine", "install", "disk"]);
@@ -67,6 +67,7 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
                 .append_if_valid(to, text.into(), argument.origin);
         }
     }
+    extensions::import_extension_images(section.take("extensions"), state);
     skip_wipe(section.take("wipe"), state);
     for (name, default, why) in [
         (
@@ -88,11 +89,6 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
             "grubUseUKICmdline",
             "true",
             "GRUB options do not apply: the boot loader is installed from the machined installer image",
-        ),
-        (
-            "extensions",
-            "",
-            "system extensions are not supported: the OS image is immutable",
         ),
     ] {
         state.skip_unless_default(section.take(name), &[default], why, "remove this setting");

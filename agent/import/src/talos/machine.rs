@@ -9,23 +9,7 @@ use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue, ValueOrigin};
 use super::super::state::ImportState;
 use super::links::InterfaceDrafts;
-use super::{encryption, environment, features, install, kubelet, network, registries};
-
-/// Name prefixes of kernel modules that come from Talos system extensions and are not in the OS
-/// image.
-const EXTENSION_MODULES: [&str; 11] = [
-    "amdgpu",
-    "apex",
-    "btrfs",
-    "gasket",
-    "hailo",
-    "i915",
-    "nouveau",
-    "nvidia",
-    "thunderbolt",
-    "xe",
-    "zfs",
-];
+use super::{encryption, environment, extensions, features, install, kubelet, network, registries};
 
 pub(super) const TALOS_SECRETS_SKIPPED_MESSAGE: &str =
     "the document contains secrets of the Talos cluster; the new cluster has its own keys";
@@ -236,14 +220,8 @@ pub(super) fn import_kernel_module(section: &mut InputSection, state: &mut Impor
     if let Some(name) = section.take("name")
         && let Some(text) = state.expect_scalar(&name)
     {
-        let is_in_family = |family: &&str| text.split(['_', '-']).next() == Some(*family);
-        if EXTENSION_MODULES.iter().any(is_in_family) {
-            let why = format!("the kernel module {text} is not in the OS image");
-            return state.record_skipped(
-                &name.origin,
-                &why,
-                "workloads that need this kernel module cannot run on the imported machine",
-            );
+        if !extensions::provide_module(&text, !parameters.is_empty(), &name.origin, state) {
+            return;
         }
         let options = parameters
             .iter()

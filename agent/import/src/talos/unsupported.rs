@@ -100,8 +100,8 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 34] = [
     ),
     (
         &["ExtensionServiceConfig"],
-        "system extensions are not supported: the OS image is immutable",
-        "use a DaemonSet in cluster.extraManifests instead",
+        "the machine config has no settings for the services of extensions",
+        "use a DaemonSet in cluster.extraManifests, or build an extension with the service and its files",
     ),
     (
         &["OOMConfig"],
