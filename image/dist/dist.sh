@@ -47,6 +47,12 @@ image/release.sh "$out/$name.release"
 cp "$(image/media.sh "$image")"/medium.{iso,efi} "$out/"
 "$here/disks.sh" "$image" "$out" "$name"
 "$here/archive.sh" "$image" "$out/$name-image.tar.gz"
+tar -C "$image/kit" --sort=name --format=ustar --owner=0 --group=0 --mode=u=rwX,go=rX --mtime=@0 -cf "$out/$name-kit.tar" .
+# zfs and nvidia are left out, because their licenses do not clearly allow distributing the binaries.
+for extension in amd-gpu gvisor intel-gpu lvm multipath virtual-gpu; do
+    EXTENSION_KEY='' image/extension.sh "$extension" "$out/$name-kit.tar" "$out" >/dev/null
+    for suffix in extension cdx.json; do mv "$out/$extension.$suffix" "$out/$name-$extension.$suffix"; done
+done
 agent/machinectl/dist/package.sh target/release/machinectl "$out" >/dev/null
 log "generating the SBOM"
 python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
