@@ -63,7 +63,7 @@ def sign_and_pack(folder: Path, key: Path, key_list: Path | None, output: Path) 
     """Signs the manifest.json in `folder`, and packs it with the image."""
     if not run("openssl", "pkey", "-in", key, "-noout", "-text_pub").startswith("ED25519"):
         raise BuildError(f"{key} is not an Ed25519 key; create one with: openssl genpkey -algorithm ed25519")
-    signature = ["-in", folder / "manifest.json", "-out", folder / "manifest.sig"]
+    signature: list[str | Path] = ["-in", folder / "manifest.json", "-out", folder / "manifest.sig"]
     run("openssl", "pkeyutl", "-sign", "-rawin", "-inkey", key, *signature)
     names = ["manifest.json", "manifest.sig"]
     if key_list:
