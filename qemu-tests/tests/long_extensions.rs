@@ -59,7 +59,7 @@ struct TestMachine {
 
 impl TestMachine {
     /// Boots the machine, with Secure Boot if the image is signed, and enrols it with these extensions.
-    fn enrol(test_dir: &TestDir, extensions: &str) -> anyhow::Result<Self> {
+    fn enrol(test_dir: &TestDir, extensions: &str, runs_pods: bool) -> anyhow::Result<Self> {
         let (home, data) = (
             test_dir.path().to_owned(),
             test_dir.path().join("data.qcow2"),
@@ -67,7 +67,7 @@ impl TestMachine {
         empty_disk(&data)?;
         let server = Server {
             gpu: true,
-            instruction_clock: true,
+            instruction_clock: runs_pods,
             data: Some(data),
             without_tpm: true,
             secure_boot_certificate: std::env::var_os("SECUREBOOT_CERTIFICATE").map(PathBuf::from),
@@ -154,6 +154,13 @@ impl TestMachine {
         self.ensure_prints("echo found $(journalctl -b | grep -c -e 'recovering journal' -e 'recovery complete') times", "found 0 times")
     }
 
+    fn create_volume(&mut self) -> anyhow::Result<()> {
+        let create = format!(
+            "vgcreate data {DATA_DISK} && lvcreate -L 16M -n volume data && printf written >/dev/data/volume && sync && echo created-$?"
+        );
+        self.ensure_prints(&create, "created-0")
+    }
+
     fn ensure_workloads_run(&mut self, kubeconfig: &Path) -> anyhow::Result<()> {
         self.ensure_prints("head -c 7 /dev/data/volume; echo", "written")?;
         let status = self.machinectl(&["status"])?;
@@ -179,15 +186,12 @@ impl TestMachine {
 }
 
 #[test]
-fn gpu_lvm_and_gvisor_survive_two_reboots_and_an_upgrade() -> anyhow::Result<()> {
+fn gpu_lvm_and_gvisor_survive_an_upgrade() -> anyhow::Result<()> {
     const NAMES: &str = "gvisor, lvm, virtual-gpu";
     let test_dir = TestDir::new("extensions")?;
-    let mut machine = TestMachine::enrol(&test_dir, NAMES)?;
+    let mut machine = TestMachine::enrol(&test_dir, NAMES, true)?;
     machine.until_activated(NAMES)?;
-    let create = format!(
-        "vgcreate data {DATA_DISK} && lvcreate -L 16M -n volume data && printf written >/dev/data/volume && sync && echo created-$?"
-    );
-    machine.ensure_prints(&create, "created-0")?;
+    machine.create_volume()?;
     machine.machinectl(&["bootstrap"])?;
     wait_until_settled(test_dir.path(), &machine.node)?;
     let kubeconfig = ready_kubeconfig(test_dir.path(), &machine.vm, &machine.node)?;
@@ -202,14 +206,6 @@ fn gpu_lvm_and_gvisor_survive_two_reboots_and_an_upgrade() -> anyhow::Result<()>
         &PODS.replace("LVM_VERSION", &lvm["version"].to_string()),
     )?;
     machine.ensure_workloads_run(&kubeconfig)?;
-
-    for _ in 0..2 {
-        machine.machinectl(&["reboot"])?;
-        machine.until_activated(NAMES)?;
-        machine.ensure_prints("head -c 7 /dev/data/volume; echo", "written")?;
-        machine.ensure_state_was_clean()?;
-        wait_until_settled(test_dir.path(), &machine.node)?;
-    }
 
     let upgrade = [
         "upgrade",
@@ -238,9 +234,32 @@ fn gpu_lvm_and_gvisor_survive_two_reboots_and_an_upgrade() -> anyhow::Result<()>
 }
 
 #[test]
+fn lvm_volume_is_active_after_two_reboots_an_upgrade_and_a_rollback() -> anyhow::Result<()> {
+    let test_dir = TestDir::new("extension-lvm")?;
+    let mut machine = TestMachine::enrol(&test_dir, "lvm", false)?;
+    machine.until_activated("lvm")?;
+    machine.create_volume()?;
+    let release = built("next/0.0.1.release")?;
+    for command in [
+        &["reboot"][..],
+        &["reboot"],
+        &["upgrade", &release],
+        &["rollback"],
+    ] {
+        machine.machinectl(command)?;
+        machine.until_activated("lvm")?;
+        machine.ensure_prints("head -c 7 /dev/data/volume; echo", "written")?;
+        machine.ensure_state_was_clean()?;
+    }
+    machine.vm.cut_power();
+    test_dir.done();
+    Ok(())
+}
+
+#[test]
 fn extension_that_crashes_the_kernel_is_rolled_back() -> anyhow::Result<()> {
     let test_dir = TestDir::new("extension-crash")?;
-    let mut machine = TestMachine::enrol(&test_dir, "")?;
+    let mut machine = TestMachine::enrol(&test_dir, "", false)?;
     machine.name_extensions("virtual-gpu")?;
     machine.until_machinectl_prints(&["status"], "machinectl reboot will add virtual-gpu")?;
     machine.machinectl(&["reboot"])?;
@@ -270,7 +289,7 @@ fn extension_that_crashes_the_kernel_is_rolled_back() -> anyhow::Result<()> {
 #[test]
 fn zfs_pool_survives_an_upgrade_and_a_rollback() -> anyhow::Result<()> {
     let test_dir = TestDir::new("extension-zfs")?;
-    let mut machine = TestMachine::enrol(&test_dir, "zfs")?;
+    let mut machine = TestMachine::enrol(&test_dir, "zfs", false)?;
     machine.until_activated("zfs")?;
     machine.ensure_prints(&format!("zpool create -m /var/tank tank {DATA_DISK} && echo first >/var/tank/file && echo created-$?"), "created-0")?;
     machine.machinectl(&["upgrade", &built("next/0.0.1.release")?])?;
@@ -293,7 +312,7 @@ fn zfs_pool_survives_an_upgrade_and_a_rollback() -> anyhow::Result<()> {
 fn drivers_of_absent_gpus_load_as_far_as_the_missing_device() -> anyhow::Result<()> {
     const NAMES: &str = "amd-gpu, intel-gpu, multipath, nvidia";
     let test_dir = TestDir::new("extension-drivers")?;
-    let mut machine = TestMachine::enrol(&test_dir, NAMES)?;
+    let mut machine = TestMachine::enrol(&test_dir, NAMES, false)?;
     machine.until_activated(NAMES)?;
     machine.ensure_prints("echo $(ls -d /sys/module/amdgpu /sys/module/i915 /sys/module/xe | wc -l) $(systemctl is-active multipathd)", "3 active")?;
     machine.ensure_prints("modinfo -F signer nvidia", "owner")?;

@@ -21,16 +21,20 @@ pub(super) async fn mount_image(
     image: &Path,
     manifest: &ExtensionManifest,
 ) -> anyhow::Result<PathBuf> {
-    let (image, name) = (
-        image.display().to_string(),
+    // veritysetup would open the file for writing. The state partition could then not be remounted
+    // read-only at shutdown, and would need a journal recovery at every boot.
+    let arguments = ["--find", "--show", "--read-only", &image.to_string_lossy()];
+    let device = programs::run("losetup", &arguments, "", VERITY_TIMEOUT).await?;
+    let (device, name) = (
+        device.trim(),
         format!("machined-extension-{}", manifest.name),
     );
     let offset = format!("--hash-offset={}", manifest.image.hash_offset);
     let arguments = [
         "open",
-        &image,
+        device,
         &name,
-        &image,
+        device,
         &manifest.image.root_hash,
         &offset,
     ];
