@@ -78,7 +78,9 @@ impl Net {
         ip(&["netns", "add", &lan])?;
         for args in [
             "link set lo up",
-            "link add br0 type bridge",
+            // A bridge without an address of its own changes it when a node is plugged in, and the other
+            // nodes then answer to the old one.
+            "link add br0 address 52:54:00:6e:72:01 type bridge",
             "link set br0 up",
             &format!("address add {OPERATOR_ADDRESS} dev br0"),
             &format!("address add {ENDPOINT}/24 dev br0"),
