@@ -15,8 +15,9 @@ use crate::identity;
 use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
 
-/// How often a control plane compares its store with the others', with and without a store of its own.
+/// The interval between two syncs on a machine that has received an extension.
 const COPY_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between two syncs on a machine that has never received an extension.
 const IDLE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The first and the longest pause between two runs while an extension is missing.

@@ -989,7 +989,7 @@ pub struct UpgradeWish {
     /// Run the preflight checks without writing anything.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
-    /// With dry_run, the extensions that the client will send before it stages the release.
+    /// Extension files that the client has not uploaded yet. A dry run treats them as stored. Otherwise ignored.
     #[prost(message, repeated, tag = "6")]
     pub coming_extensions: ::prost::alloc::vec::Vec<ExtensionFile>,
 }
@@ -1557,7 +1557,7 @@ pub struct DeleteTokenRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTokenResponse {}
-/// One build of an extension.
+/// Identifies an extension file: one version of an extension, built for one OS base image.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtensionFile {
     #[prost(string, tag = "1")]

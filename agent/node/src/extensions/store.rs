@@ -32,7 +32,7 @@ const IMAGE_FILE: &str = "image";
 const RECORD_FILE: &str = "record.json";
 const HEADER_FILES: [&str; 4] = ["manifest.json", "manifest.sig", "keys.pem", "keys.sig"];
 
-/// How long the sender may be idle before the transfer fails.
+/// A transfer fails if no data arrives for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A machine's extensions and the records about them. Clones share one lock.
@@ -44,7 +44,7 @@ pub struct ExtensionStore {
     sync_requested: Arc<Notify>,
 }
 
-/// How a build came to this machine.
+/// Whether an extension file was uploaded to this machine or downloaded from a control plane.
 #[derive(Debug, Clone, Copy)]
 pub enum Receipt {
     /// An operator or a rollout sent the build. With `activate`, this machine is to use it.

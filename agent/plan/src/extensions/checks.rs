@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ActivationReport;
 
-/// One thing that works or fails for an extension.
+/// A health check of an active extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExtensionCheck<'a> {
     /// The kernel module is loaded.

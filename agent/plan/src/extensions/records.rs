@@ -71,7 +71,7 @@ impl ActivationAttempts {
     }
 }
 
-/// What has been merged and activated in this boot.
+/// The result of merging and activating the extensions in the current boot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ActivationReport {

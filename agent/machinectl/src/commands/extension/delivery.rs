@@ -94,12 +94,13 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// What one machine needs.
+/// The names of the extensions whose files a machine must have.
 #[derive(Debug, Clone, Copy)]
 pub struct Needs<'a> {
     /// The names in the machine's config.
     pub wanted: &'a [String],
-    /// For a control plane, the names that other machines need. It keeps their files of every level.
+    /// The extensions that a control plane stores for other machines, for any OS version. `None` for
+    /// other roles.
     pub shared: Option<&'a BTreeSet<String>>,
 }
 

@@ -16,7 +16,8 @@ use crate::signed_archive::{Extent, SignedArchive};
 /// Files with this suffix are found in directories.
 const SUFFIX: &str = "extension";
 
-/// How a file was found. If two files have the same name and level, the later variant wins.
+/// Where an extension file was found, in ascending priority. Of two files for the same extension and
+/// level, the one with the higher priority is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     BesideRelease,
