@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const MAX_EXPOSURE: [(&str, f32); 35] = [
+const MAX_EXPOSURE: [(&str, f32); 36] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -29,6 +29,8 @@ const MAX_EXPOSURE: [(&str, f32); 35] = [
     ("machined-trial.service", 8.7),
     ("machined-volumes.service", 8.4),
     ("machined-watchdog.service", 8.4),
+    // This unit mounts over the host's /usr, and loads the kernel modules of extensions.
+    ("machined-extensions.service", 9.4),
     // These units freeze and thaw every file system, so they need the host's view of all mounts.
     ("qemu-guest-agent.service", 6.1),
     ("machined-thaw.service", 5.9),
@@ -61,33 +63,33 @@ fn threat_model_lists_every_capability_of_the_agent() {
     assert_eq!(named(include_str!("../../../docs/threat-model.md")), given);
 }
 
+fn unit_folders() -> [std::path::PathBuf; 2] {
+    let agent = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    ["dist", "../../image/tree/usr/lib/systemd/system"].map(|folder| agent.join(folder))
+}
+
+#[test]
+fn every_service_has_a_maximum_exposure_score() {
+    let services: std::collections::BTreeSet<_> = unit_folders()
+        .iter()
+        .flat_map(|folder| std::fs::read_dir(folder).unwrap())
+        .map(|file| file.unwrap().file_name().into_string().unwrap())
+        .filter(|name| name.ends_with(".service"))
+        .collect();
+    let listed = MAX_EXPOSURE.map(|(name, _)| name.to_owned());
+    assert_eq!(services, listed.into());
+}
+
 mod exposure {
     /// These tests run the host's `systemd-analyze`.
     mod real {
-        use std::collections::BTreeSet;
-        use std::path::Path;
         use std::process::Command;
 
-        use super::super::MAX_EXPOSURE;
+        use super::super::{MAX_EXPOSURE, unit_folders};
 
         #[test]
         fn no_unit_exceeds_its_allowed_exposure_score() {
-            let agent = Path::new(env!("CARGO_MANIFEST_DIR"));
-            let folders = ["dist", "../../image/tree/usr/lib/systemd/system"];
-            let folders = folders.map(|folder| agent.join(folder));
-            let unit_files = folders
-                .iter()
-                .flat_map(|folder| std::fs::read_dir(folder).unwrap());
-            let unit_files =
-                unit_files.map(|file| file.unwrap().file_name().into_string().unwrap());
-            let unit_files: BTreeSet<_> = unit_files
-                .filter(|name| name.ends_with(".service"))
-                .collect();
-            let known: BTreeSet<_> = MAX_EXPOSURE
-                .iter()
-                .map(|(name, _)| (*name).to_owned())
-                .collect();
-            assert_eq!(unit_files, known);
+            let folders = unit_folders();
             for (name, max_score) in MAX_EXPOSURE {
                 let mut command = Command::new("systemd-analyze");
                 command.args(["security", "--offline=true", "--no-pager"]);
