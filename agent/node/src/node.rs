@@ -18,7 +18,7 @@ use machine_plan::membership::EtcdMembershipRecord;
 use machine_plan::observed::Probe;
 
 use self::operations::OperationStore;
-use crate::conditions::Condition;
+use crate::conditions::{Condition, ConditionKind};
 use crate::etcd::locked_secrets;
 use crate::host::systemd;
 use crate::kube::{endpoint, kubelet};
@@ -96,7 +96,12 @@ impl Node {
     /// Returns the conditions of this machine's extensions.
     pub async fn extension_conditions(&self) -> Vec<Condition> {
         let state = extension_boot::observe_extensions(&self.ledger);
-        crate::extensions::extension_conditions(&self.systemd, &state).await
+        let mut conditions = crate::extensions::extension_conditions(&self.systemd, &state).await;
+        // A shutdown stops the extensions' units, which is not a failure.
+        if !conditions.is_empty() && self.is_shutting_down().await {
+            conditions.retain(|condition| condition.kind != ConditionKind::ExtensionFailed);
+        }
+        conditions
     }
 
     /// Whether the machine is shutting down, regardless of who requested it.
