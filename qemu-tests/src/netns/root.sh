@@ -15,7 +15,7 @@ chmod 700 etc/kubernetes/manifests run/machined
 chmod 1777 tmp
 for link in bin sbin lib lib64; do ln -s "usr/$link" "$link"; done
 # Older minors, where a story has any, are where an image has them.
-if [ -d "$KUBERNETES/v3.6" ]; then
+if [ -n "$(find "$KUBERNETES/" -maxdepth 1 -type d -name 'v[13].*')" ]; then
     mkdir -p "$NODE/older/lib"
     for program in kubernetes etcd; do ln -sfn /opt/kubernetes "$NODE/older/lib/$program"; done
     mount -t overlay -o "ro,lowerdir=$NODE/older:/usr" none usr
