@@ -250,7 +250,7 @@ e2e-extensions-secure $FILTER="": binaries qemu nextest
 [private]
 e2e-dist *filter: qemu nextest
     rm -rf target/dist-unpacked && mkdir target/dist-unpacked
-    for file in target/dist/machined{-*-image,ctl-*}.tar.gz; do tar -C target/dist-unpacked -xf "$file"; done
+    for file in target/dist/machined{-*-x86_64-image,ctl-*}.tar.gz; do tar -C target/dist-unpacked -xf "$file"; done
     MACHINED_DIST="$PWD/target/dist" MACHINED_IMAGE="$PWD/target/dist-unpacked" MACHINECTL="$PWD/target/dist-unpacked/bin/machinedctl" \
         STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-dist {{ filter }}
 

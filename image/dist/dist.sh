@@ -76,6 +76,7 @@ printf '# machined %s\n%s\n' "$version" "${notes:-$(section Unreleased)}" >"$out
 
 cp "$keys"/{root.pem,keys.pem,keys.sig} "$out/"
 chmod 644 "$out"/*
+"$here/add-architecture.sh" "$out" "$version"
 sums=$(cd "$out" && sha256sum -- *)
 echo "$sums" >"$out/SHA256SUMS"
 openssl pkeyutl -sign -rawin -inkey "$keys/release.key" -in "$out/SHA256SUMS" -out "$out/SHA256SUMS.sig"
