@@ -130,3 +130,4 @@ nav:
       - changing.md
       - testing.md
       - releasing.md
+      - publishing.md
