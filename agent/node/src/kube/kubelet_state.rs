@@ -1,5 +1,5 @@
 //! Runs before each start of kubelet, and deletes its stored CPU and memory assignments if the
-//! related settings or the machine's size have changed.
+//! related settings or the machine's size have changed, or if the OS was rolled back.
 //!
 //! kubelet refuses to start with such stale state, and there is no shell with which a user could
 //! delete it. After the deletion, kubelet assigns exclusive CPUs and memory again.
@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use machine_plan::desired::DesiredUnit;
+use machine_plan::release::OsVersion;
 use serde_json::{Map, Value};
 
 use crate::durable;
@@ -21,6 +22,9 @@ const MANAGER_STATE_FILES: [&str; 2] = ["cpu_manager_state", "memory_manager_sta
 
 /// The file that records the settings and hardware with which the state files were created.
 const FINGERPRINT_FILE: &str = "managers.json";
+
+/// The file that records the OS version under which kubelet last started.
+const OS_VERSION_FILE: &str = "managers.os-version";
 
 /// The fields of kubelet's configuration on which the state files depend.
 const MANAGER_SETTINGS: [&str; 8] = [
@@ -36,6 +40,11 @@ const MANAGER_SETTINGS: [&str; 8] = [
 
 /// Deletes kubelet's CPU and memory manager state if the settings or the hardware have changed.
 pub fn reset_stale_cpu_and_memory_state() -> anyhow::Result<()> {
+    if remove_state_of_newer_os(Path::new(KUBELET_DIR), crate::host::image::os_version())? {
+        tracing::info!(
+            "deleted kubelet's stored CPU and memory assignments because a newer OS version wrote them"
+        );
+    }
     if remove_stale_state(Path::new(KUBELET_DIR), &hardware_summary())? {
         tracing::info!(
             "deleted kubelet's stored CPU and memory assignments because the settings or the hardware changed"
@@ -95,6 +104,31 @@ fn remove_stale_state(folder: &Path, hardware: &[String]) -> anyhow::Result<bool
     if std::fs::read(folder.join(FINGERPRINT_FILE)).is_ok_and(|before| before == current) {
         return Ok(false);
     }
+    let deleted_any = remove_state_files(folder)?;
+    // Write the fingerprint last, so that the cleanup is repeated after a power cut.
+    let path = folder.join(FINGERPRINT_FILE);
+    durable::write_atomically(&path, &current, 0o644)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(deleted_any)
+}
+
+/// Deletes the state files after a rollback of the OS, because they may be from a newer kubelet minor
+/// version with another file format. No container has survived the reboot, so nothing is lost.
+fn remove_state_of_newer_os(folder: &Path, running: OsVersion) -> anyhow::Result<bool> {
+    let path = folder.join(OS_VERSION_FILE);
+    let last = std::fs::read_to_string(&path).ok();
+    let last = last.and_then(|text| text.parse::<OsVersion>().ok());
+    if last == Some(running) || !folder.exists() {
+        return Ok(false);
+    }
+    let deleted_any = last > Some(running) && remove_state_files(folder)?;
+    durable::write_atomically(&path, running.to_string().as_bytes(), 0o644)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(deleted_any)
+}
+
+/// Returns whether any state file existed.
+fn remove_state_files(folder: &Path) -> anyhow::Result<bool> {
     let mut deleted_any = false;
     for name in MANAGER_STATE_FILES {
         match std::fs::remove_file(folder.join(name)) {
@@ -106,10 +140,6 @@ fn remove_stale_state(folder: &Path, hardware: &[String]) -> anyhow::Result<bool
             }
         }
     }
-    // Write the fingerprint last, so that the cleanup is repeated after a power cut.
-    let path = folder.join(FINGERPRINT_FILE);
-    durable::write_atomically(&path, &current, 0o644)
-        .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(deleted_any)
 }
 
@@ -176,5 +206,22 @@ mod tests {
             !at("memory_manager_state").exists(),
             "the machine has fewer CPUs than before"
         );
+    }
+
+    #[test]
+    fn cpu_manager_state_survives_an_os_upgrade_but_not_a_rollback() {
+        let folder = tempfile::tempdir().unwrap();
+        let state = folder.path().join("cpu_manager_state");
+        for (version, is_kept) in [
+            ("1.1.0", true),
+            ("1.2.0", true),
+            ("1.2.0", true),
+            ("1.1.0", false),
+            ("1.1.0", true),
+        ] {
+            durable::write_atomically(&state, b"{}", 0o600).unwrap();
+            remove_state_of_newer_os(folder.path(), version.parse().unwrap()).unwrap();
+            assert_eq!(state.exists(), is_kept, "{version}");
+        }
     }
 }
