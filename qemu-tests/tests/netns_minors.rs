@@ -347,3 +347,55 @@ fn one_edit_of_the_cluster_file_takes_a_release_with_a_minor_version() -> anyhow
     cluster.done();
     Ok(())
 }
+
+#[test]
+fn worker_reboots_once_for_a_release_and_a_minor_version_and_rolls_both_back() -> anyhow::Result<()>
+{
+    let all = ["cp1", "w1"];
+    let mut cluster = Cluster::with_workers("netns-minors-once", DOUBLE, &all[..1], &all[1..])?;
+    cluster.with_slots(&all)?;
+    let release = cluster.with_old_minors(&all, &["v1.36"], &[])?;
+    cluster.power_on(&all)?;
+    cluster.enrol(&all)?;
+    cluster.bootstrap("cp1", 180)?;
+    cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 400)?;
+    let kubelet = |cluster: &mut Cluster, minor: &str| {
+        cluster.machinectl(&["status", "-n", "w1", "--wait", "--timeout", "10h"], 300)?;
+        let found =
+            cluster.until_kubectl("get node w1 -o jsonpath={.status.nodeInfo.kubeletVersion}")?;
+        ensure!(
+            found.starts_with(minor),
+            "w1 runs kubelet {found}, not {minor}"
+        );
+        Ok(())
+    };
+
+    cluster.set_other_version_boots("w1", false)?;
+    cluster.machinectl(
+        &["rollout", "start", &release, "--kubernetes", "v1.37"],
+        120,
+    )?;
+    cluster.complete_reboot("cp1", 300)?;
+    cluster.until_rollout(
+        "reboots after the control planes, into version 1.1.0 with kubelet v1.37",
+        180,
+    )?;
+    cluster.complete_reboot("cp1", 900)?;
+    cluster.complete_reboot("w1", 300)?;
+    cluster.until_rollout("stopped: w1: the machine rolled back to version 1.0.0", 180)?;
+    kubelet(&mut cluster, "v1.36.")?;
+
+    cluster.set_other_version_boots("w1", true)?;
+    cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
+    cluster.complete_reboot("w1", 300)?;
+    // A second reboot would leave the worker off, and the rollout unfinished.
+    cluster.until_rollout("kubelet v1.37: 2 of 2 machines done; done", 180)?;
+    kubelet(&mut cluster, "v1.37.")?;
+    expect_refusal(
+        &cluster,
+        &["rollback", "-n", "w1"],
+        &["was upgraded to a new minor version since OS version 1.0.0 ran on this machine"],
+    )?;
+    cluster.done();
+    Ok(())
+}

@@ -74,6 +74,9 @@ pub async fn run() -> anyhow::Result<()> {
         return Ok(());
     };
     let ledger = Arc::new(ledger.with_running_image_versions(image::running_image_versions()));
+    for problem in ledger.activate_kubelet_of_os_upgrade(image::os_version()) {
+        tracing::warn!("the kubelet is not upgraded together with the OS: {problem}");
+    }
     if let Err(error) = ledger.repair_key_rotation_files() {
         tracing::warn!("{}", machine_node::error::format_error_chain(&error));
     }

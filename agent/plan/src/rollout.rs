@@ -23,6 +23,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod worker_reboot;
 
 pub use commands::{RolloutCommandError, RolloutControlCommand};
 pub use extensions::{ExtensionReport, ExtensionStep, RolloutExtensions};

@@ -1026,6 +1026,10 @@ pub struct UpgradeRequest {
     /// Refuse unless `version` is the one that ran before the current one.
     #[prost(bool, tag = "7")]
     pub rollback: bool,
+    /// For workers: the Kubernetes minor version, such as 37, that the kubelet moves to in the same reboot. All API servers must
+    /// run it already. An automatic rollback restores the previous kubelet too. 0 keeps the kubelet, as older agents do.
+    #[prost(uint32, tag = "8")]
+    pub kubelet_minor: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeResponse {

@@ -346,6 +346,7 @@ async fn switch_slot(
         force: power.force,
         strict_drain: false,
         rollback,
+        kubelet_minor: 0,
     };
     link.await_response("upgrade", link.machine_client().upgrade(request))
         .await?;

@@ -4,9 +4,12 @@
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
-use machine_config::MachineConfig;
-use machine_plan::minor_versions::{KubernetesVersionMismatch, OsImageVersions, PinnedVersions};
+use machine_config::{KubernetesVersion, MachineConfig, minor_upgrade_problems};
+use machine_plan::minor_versions::{
+    KubernetesVersionMismatch, OsImageVersions, PinnedVersions, VersionedComponent,
+};
 use machine_plan::observed::ObservedVersionPins;
+use machine_plan::release::OsVersion;
 use serde::{Deserialize, Serialize};
 
 use super::{Inner, Ledger, LedgerError};
@@ -66,6 +69,33 @@ impl Ledger {
             .unwrap_or_else(PoisonError::into_inner)
             .resolve_versions(image.as_ref());
         Self { image, ..self }
+    }
+
+    /// Switches to the kubelet minor version that was requested together with the running OS version,
+    /// if there is one. If that kubelet does not support the config, the machine keeps its kubelet
+    /// and the problems are returned. The previous agent may not have known the new minor version, so
+    /// it could not check this.
+    pub fn activate_kubelet_of_os_upgrade(&self, running: OsVersion) -> Vec<String> {
+        let (Some(minor), Some(entry)) = (
+            self.pinned_versions().kubelet_requested_with_os(running),
+            self.active_config(),
+        ) else {
+            return Vec::new();
+        };
+        let kubelet = VersionedComponent::Kubelet;
+        let parse = |minor| KubernetesVersion::parse_without_patch(&kubelet.format_version(minor));
+        let from = kubelet.desired_minor(&entry.bundle.config).and_then(parse);
+        let problems = match from.zip(parse(minor)) {
+            Some((from, to)) => minor_upgrade_problems(entry.text.expose().as_bytes(), from, to),
+            None => vec![format!(
+                "this OS version does not support Kubernetes {}",
+                kubelet.format_version(minor)
+            )],
+        };
+        let mut inner = self.lock();
+        inner.pins.decide_kubelet_upgrade(problems.is_empty());
+        inner.resolve_versions(self.image.as_ref());
+        problems
     }
 
     /// Returns the versions in the running image, if they are known.
@@ -157,12 +187,11 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::minor_versions::VersionedComponent;
-
     use super::*;
     use crate::durable;
     use crate::ledger::ConfigSubmission;
-    use crate::testing::{Scratch, cluster::cluster};
+    use crate::testing::Scratch;
+    use crate::testing::cluster::{cluster, enrolled, ledger};
 
     const STORED_RECORD: &str = r#"{"version":1,"began":35,"etcd":6,"apiServer":37,"controllers":36,"kubelet":35,"nextKubelet":[36,"an earlier boot"],
         "raisedOn":"1.2.0","apiServerBefore":36,"wentBack":null,"ofALaterRelease":true}"#;
@@ -221,5 +250,78 @@ mod tests {
         );
         put(FILES[1], "");
         assert!(open().unreadable_files()[0].contains("minors"));
+    }
+
+    /// Opens the ledger as the agent of an OS version does, and returns the kubelet's minor version
+    /// and the reasons for not upgrading the kubelet.
+    fn boot(scratch: &Scratch, os_version: &str) -> (Ledger, u16, Vec<String>) {
+        let image = OsImageVersions::from_os_release(
+            "MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4",
+        );
+        let ledger = Arc::into_inner(ledger(scratch.path()))
+            .unwrap()
+            .with_running_image_versions(image);
+        let problems = ledger.activate_kubelet_of_os_upgrade(os_version.parse().unwrap());
+        let config = &ledger.active_config().unwrap().bundle.config;
+        let minor = VersionedComponent::Kubelet.desired_minor(config).unwrap();
+        assert_eq!(ledger.kubernetes_version_mismatch(config), None);
+        (ledger, minor, problems)
+    }
+
+    fn pin(ledger: &Ledger) {
+        let config = &ledger.active_config().unwrap().bundle.config;
+        ledger
+            .update_pinned_versions(|pins| pins.pin_running_versions(config, true, false))
+            .unwrap();
+    }
+
+    /// Returns the ledger folder of a worker on Kubernetes 1.35 that is to run 1.37 with OS 1.2.0.
+    fn worker_with_requested_kubelet(machine_settings: &str) -> Scratch {
+        let scratch = Scratch::new();
+        let newest = format!("  kubernetesVersion: {}\n", KubernetesVersion::NEWEST);
+        let config = (cluster().worker)
+            .replace(&newest, "  kubernetesVersion: v1.35\n")
+            .replacen(
+                "\nmachine:\n",
+                &format!("\nmachine:\n{machine_settings}"),
+                1,
+            );
+        drop(enrolled(scratch.path(), &config));
+        let (ledger, ..) = boot(&scratch, "1.1.0");
+        pin(&ledger);
+        ledger
+            .update_pinned_versions(|pins| {
+                pins.with_kubelet_for_os_upgrade(Some(37), "1.2.0".parse().unwrap())
+            })
+            .unwrap();
+        pin(&ledger);
+        scratch
+    }
+
+    #[test]
+    fn kubelet_requested_with_an_os_upgrade_is_rolled_back_with_the_os_until_it_is_pinned() {
+        let scratch = worker_with_requested_kubelet("");
+        for (os_version, kubelet) in [("1.1.0", 35), ("1.2.0", 37), ("1.1.0", 35), ("1.3.0", 35)] {
+            assert_eq!(boot(&scratch, os_version).1, kubelet, "{os_version}");
+        }
+        pin(&boot(&scratch, "1.2.0").0);
+        let (ledger, kubelet, _) = boot(&scratch, "1.3.0");
+        assert_eq!(kubelet, 37);
+        let (pins, upgraded_on) = (ledger.pinned_versions(), "1.2.0".parse().unwrap());
+        assert!(pins.was_upgraded_on_os_version(upgraded_on));
+        assert_eq!(pins.kubelet_requested_with_os(upgraded_on), None);
+    }
+
+    #[test]
+    fn os_upgrade_keeps_the_old_kubelet_if_the_new_kubelet_does_not_support_the_config() {
+        let scratch = worker_with_requested_kubelet(
+            "  kubelet: {extraArgs: {feature-gates: APIServerTracing=true}}\n",
+        );
+        let (ledger, kubelet, problems) = boot(&scratch, "1.2.0");
+        assert_eq!(kubelet, 35);
+        assert!(problems[0].contains("APIServerTracing"), "{problems:?}");
+        pin(&ledger);
+        assert_eq!(boot(&scratch, "1.2.0").2, [""; 0]);
+        assert_eq!(boot(&scratch, "1.2.0").1, 35);
     }
 }

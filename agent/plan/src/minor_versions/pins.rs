@@ -26,6 +26,9 @@ pub struct PinnedVersions {
     /// A pending kubelet minor version, and the boot in which it was requested. It takes effect in
     /// the next boot, when no pods are running.
     next_kubelet: Option<(u16, String)>,
+    /// A worker's pending kubelet minor version that comes with an OS upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kubelet_with_os: Option<KubeletUpgradeWithOs>,
     /// The OS version under which a component was last upgraded. The previous OS version may not
     /// bundle the new minor version.
     raised_on: Option<OsVersion>,
@@ -37,6 +40,27 @@ pub struct PinnedVersions {
     /// The Kubernetes version of the etcd data that this machine found when it had no stored versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes_of_data: Option<u16>,
+}
+
+/// A kubelet minor version that applies only while the machine runs one OS version. A rollback of
+/// the OS therefore restores the previous kubelet too, without writing anything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct KubeletUpgradeWithOs {
+    minor: u16,
+    os_version: OsVersion,
+    #[serde(skip)]
+    in_this_boot: KubeletUpgradeState,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum KubeletUpgradeState {
+    /// The machine runs another OS version.
+    #[default]
+    Waiting,
+    Active,
+    /// The machine runs the OS version, but the new kubelet does not support the machine's config.
+    Declined,
 }
 
 /// A mismatch between the Kubernetes version in a config and the version that the machine runs.
@@ -63,7 +87,8 @@ impl PinnedVersions {
         image: &OsImageVersions,
     ) -> MachineConfig {
         let configured = config.configured_kubernetes_version();
-        let kubelet = self.kubelet.map_or_else(
+        let active = self.active_kubelet_upgrade().map(|upgrade| upgrade.minor);
+        let kubelet = self.kubelet.max(active).map_or_else(
             || image.newest_kubernetes_at_most(configured.minor()),
             |minor| image.oldest_kubernetes_at_least(minor),
         );
@@ -85,8 +110,8 @@ impl PinnedVersions {
             (ComponentImageSource::Registry(_), _) => configured,
         };
         let versions = RunningComponentVersions {
-            api_server: version_for(self.api_server),
-            controllers: version_for(self.controllers),
+            api_server: version_for(self.api_server.max(active)),
+            controllers: version_for(self.controllers.max(active)),
             kubelet,
             newest: image.kubernetes,
             etcd: self
@@ -151,7 +176,8 @@ impl PinnedVersions {
     }
 
     /// Pins the versions that this config currently runs: Kubernetes if the machine is in a
-    /// cluster, and etcd if the machine has etcd data.
+    /// cluster, and etcd if the machine has etcd data. This also makes a kubelet upgrade that came
+    /// with the running OS version permanent, so it must not be called in a trial boot.
     #[must_use]
     pub fn pin_running_versions(
         mut self,
@@ -159,6 +185,12 @@ impl PinnedVersions {
         in_cluster: bool,
         has_data: bool,
     ) -> Self {
+        if let Some(upgrade) = self.active_kubelet_upgrade() {
+            self.raise_node_versions(upgrade.minor);
+            self.raised_on = Some(upgrade.os_version);
+        }
+        self.kubelet_with_os
+            .take_if(|upgrade| upgrade.in_this_boot != KubeletUpgradeState::Waiting);
         if let Some(versions) = config.running_component_versions() {
             if in_cluster {
                 self.kubelet = self.kubelet.max(Some(versions.kubelet.minor()));
@@ -218,15 +250,60 @@ impl PinnedVersions {
             .next_kubelet
             .take_if(|(_, requested_in)| requested_in != boot)
         {
-            for component in [
-                &mut self.kubelet,
-                &mut self.controllers,
-                &mut self.api_server,
-            ] {
-                *component = (*component).max(Some(minor));
-            }
+            self.raise_node_versions(minor);
         }
         self
+    }
+
+    /// Raises the kubelet's version, and the versions that may not be older than the kubelet.
+    fn raise_node_versions(&mut self, minor: u16) {
+        for component in [
+            &mut self.kubelet,
+            &mut self.controllers,
+            &mut self.api_server,
+        ] {
+            *component = (*component).max(Some(minor));
+        }
+    }
+
+    /// Records the kubelet minor version to run with `os_version`. `None` withdraws an earlier
+    /// request.
+    #[must_use]
+    pub fn with_kubelet_for_os_upgrade(
+        mut self,
+        minor: Option<u16>,
+        os_version: OsVersion,
+    ) -> Self {
+        self.kubelet_with_os = minor.map(|minor| KubeletUpgradeWithOs {
+            minor,
+            os_version,
+            in_this_boot: KubeletUpgradeState::Waiting,
+        });
+        self
+    }
+
+    /// Returns the kubelet minor version that was requested together with this OS version.
+    pub fn kubelet_requested_with_os(&self, os_version: OsVersion) -> Option<u16> {
+        self.kubelet_with_os
+            .filter(|upgrade| upgrade.os_version == os_version)
+            .map(|upgrade| upgrade.minor)
+    }
+
+    /// Decides for this boot whether the kubelet that was requested with the running OS version is
+    /// used. The decision is not stored.
+    pub const fn decide_kubelet_upgrade(&mut self, is_supported: bool) {
+        if let Some(upgrade) = &mut self.kubelet_with_os {
+            upgrade.in_this_boot = if is_supported {
+                KubeletUpgradeState::Active
+            } else {
+                KubeletUpgradeState::Declined
+            };
+        }
+    }
+
+    fn active_kubelet_upgrade(&self) -> Option<KubeletUpgradeWithOs> {
+        self.kubelet_with_os
+            .filter(|upgrade| upgrade.in_this_boot == KubeletUpgradeState::Active)
     }
 
     /// Records a component's upgrade from minor version `from`, made in `boot` under OS version

@@ -4,7 +4,6 @@
 use super::RolloutStep;
 use super::record::{MachineUpgradeState, Rollout, RolloutPhase, summarize_names};
 use crate::key_rotation::RotationPass;
-use crate::minor_versions::VersionedComponent;
 
 /// An operator's command to an existing rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,13 +91,7 @@ impl Rollout {
         if self.rotates_keys() {
             return self.key_rotation_hint().to_owned();
         }
-        let kubernetes = self.steps.last().and_then(|last| match last {
-            RolloutStep::MinorUpgrade(upgrade) if upgrade.part == VersionedComponent::Kubelet => {
-                Some(upgrade)
-            }
-            _ => None,
-        });
-        match (self.phase, kubernetes) {
+        match (self.phase, self.kubelet_upgrade()) {
             (RolloutPhase::Done, Some(last)) => {
                 return format!(
                     "set cluster.kubernetesVersion to {} in your configs, because new machines start with the version given there",

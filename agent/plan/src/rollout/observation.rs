@@ -196,7 +196,9 @@ impl Rollout {
             } else {
                 &mut prepared
             };
-            let soon = entry.is_queued_and_not_absent() && *remaining > 0;
+            let is_parked =
+                entry.state != MachineUpgradeState::Pending && self.waits_for_kubelet_step(entry);
+            let soon = entry.is_queued_and_not_absent() && !is_parked && *remaining > 0;
             *remaining -= usize::from(soon);
             soon || !entry.is_worker() || entry.state.counts_against_max_unavailable()
         });

@@ -357,6 +357,7 @@ fn machines_ready_to_start(
     let ready = |(_, entry): &(usize, &MachineProgress)| {
         matches!(entry.state, MachineUpgradeState::Prepared { .. })
             && unhealthy_reason(entry).is_none()
+            && !rollout.waits_for_kubelet_step(entry)
             && (next.is_worker() || entry.name == next.name)
             && (!rollout.rotates_keys() || (entry.step == next.step && entry.role == next.role))
     };

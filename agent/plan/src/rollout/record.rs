@@ -1,6 +1,7 @@
 //! The rollout record, which is stored in a ConfigMap that all control planes read. An agent
 //! ignores fields that it does not know.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use machine_config::Role;
@@ -69,6 +70,10 @@ pub struct Rollout {
     /// The extension builds that the operator gave the rollout.
     #[serde(default, skip_serializing_if = "RolloutExtensions::is_empty")]
     pub extensions: RolloutExtensions,
+    /// Whether workers delay their OS upgrade until the kubelet step. An older leader ignores this
+    /// and upgrades them earlier, which is also safe, so it needs no new format.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) workers_reboot_once: bool,
 }
 
 /// The overall state of a rollout.
@@ -315,7 +320,8 @@ impl Rollout {
     /// has stopped or ended.
     pub fn next_machine(&self) -> Option<&MachineProgress> {
         let next = |entry: &&MachineProgress| {
-            entry.is_queued_and_not_absent() || (entry.state.is_queued() && !entry.is_worker())
+            (entry.is_queued_and_not_absent() && !self.waits_for_kubelet_step(entry))
+                || (entry.state.is_queued() && !entry.is_worker())
         };
         let mut queued = self.machines.iter().filter(next);
         // A machine that joins during a key rotation catches up first, because the gate of each pass
@@ -345,27 +351,32 @@ impl Rollout {
     /// Adds machines that have joined the cluster and removes those that have left. A machine that
     /// is rebooting for this rollout is kept.
     pub(super) fn sync_machine_list(&mut self, listing: &MachineAndNodeList) {
-        let same = |entry: &MachineProgress, listed: &ListedMachine| {
-            entry.name == listed.name && entry.role == listed.role
-        };
-        self.machines.retain(|entry| {
-            matches!(entry.state, MachineUpgradeState::Upgrading { .. })
-                || listing.machines.iter().any(|listed| same(entry, listed))
+        let mut listed: BTreeMap<_, _> = listing
+            .machines
+            .iter()
+            .rev()
+            .map(|listed| (listed.name.as_str(), listed))
+            .collect();
+        self.machines.retain_mut(|entry| {
+            let found = listed.get(entry.name.as_str());
+            let stays = matches!(entry.state, MachineUpgradeState::Upgrading { .. })
+                || found.is_some_and(|listed| listed.role == entry.role);
+            if stays && let Some(listed) = listed.remove(entry.name.as_str()) {
+                entry.address = listed.address;
+            }
+            stays
         });
         // A key rotation does not depend on the machines' OS versions.
         let first_step = usize::from(self.rotates_keys());
-        for listed in &listing.machines {
-            let has_room = self.machines.len() < MAX_MACHINES;
-            match self
-                .machines
-                .iter_mut()
-                .find(|entry| entry.name == listed.name)
-            {
-                Some(entry) => entry.address = listed.address,
-                None if has_room => self.machines.push(MachineProgress::new(listed, first_step)),
-                None => {}
-            }
-        }
+        let room = MAX_MACHINES.saturating_sub(self.machines.len());
+        let new = listing
+            .machines
+            .iter()
+            .filter(|machine| listed.remove(machine.name.as_str()).is_some());
+        self.machines.extend(
+            new.take(room)
+                .map(|listed| MachineProgress::new(listed, first_step)),
+        );
         // Upgrade the most critical roles first, while all other machines are still available.
         let role_rank = |role| match role {
             Role::Etcd => 0,

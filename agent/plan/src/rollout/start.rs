@@ -110,6 +110,8 @@ impl Rollout {
         let mut rollout =
             Self::from_request(request, steps, leader, previous, listing, &mut refused);
         rollout.offers = offers;
+        rollout.workers_reboot_once =
+            rollout.installs_os_release() && rollout.kubelet_upgrade().is_some();
         for name in &except {
             match rollout
                 .machines
@@ -162,6 +164,7 @@ impl Rollout {
             opened: 0,
             offers: String::new(),
             extensions: request.extensions,
+            workers_reboot_once: false,
             version: request.version,
             digest: request.digest,
             by: request.requested_by,

@@ -1,12 +1,14 @@
 //! Handlers that report and upgrade the minor versions of Kubernetes and etcd. An upgrade is stored
 //! in the ledger and carried out by the reconciler.
 
-use anyhow::anyhow;
-use machine_config::{KubernetesVersion, minor_upgrade_problems};
+use anyhow::{Context, anyhow, bail, ensure};
+use machine_config::{KubernetesVersion, Role, minor_upgrade_problems};
 use machine_node::boot;
 use machine_node::ledger::ConfigEntry;
+use machine_node::upgrade::release::InstalledVersions;
 use machine_plan::machine_operation::MachineOperationKind;
 use machine_plan::minor_versions::{MinorUpgrade, OsImageVersions, VersionedComponent};
+use machine_plan::release::OsVersion;
 use machined_proto::v1;
 use tonic::Status;
 
@@ -112,6 +114,60 @@ impl MachineHandler {
                 .await?;
         }
         Ok(response)
+    }
+
+    /// Stores the kubelet minor version that a worker is to run with the staged OS `version`. A
+    /// `minor` of 0 withdraws an earlier request, so that an aborted rollout has no effect on a
+    /// later OS upgrade.
+    pub(super) async fn request_kubelet_with_os(
+        &self,
+        system: &InstalledVersions,
+        version: OsVersion,
+        minor: u32,
+    ) -> anyhow::Result<()> {
+        let ledger = self.parts.ledger.clone();
+        let minor = u16::try_from(minor).context("kubelet_minor is out of range")?;
+        let minor = Some(minor).filter(|minor| *minor > 0);
+        // A rollback must not depend on a writable disk.
+        if minor == ledger.pinned_versions().kubelet_requested_with_os(version) {
+            return Ok(());
+        }
+        if let Some(minor) = minor {
+            self.check_kubelet_with_os(system, version, minor).await?;
+        }
+        document::run_blocking(move || {
+            ledger.update_pinned_versions(|pins| pins.with_kubelet_for_os_upgrade(minor, version))
+        })
+        .await??;
+        Ok(())
+    }
+
+    async fn check_kubelet_with_os(
+        &self,
+        system: &InstalledVersions,
+        version: OsVersion,
+        minor: u16,
+    ) -> anyhow::Result<()> {
+        let part = VersionedComponent::Kubelet;
+        let upgrade = MinorUpgrade { part, minor };
+        let entry = self.parts.ledger.active_config();
+        ensure!(
+            entry.is_some_and(|entry| entry.bundle.config.role() == Role::Worker),
+            "only a worker can upgrade its kubelet together with the OS"
+        );
+        let bundled = system.inactive_minors.as_ref();
+        ensure!(
+            bundled.is_some_and(|bundled| bundled.kubernetes.contains(&minor)),
+            "version {version} does not include {upgrade}, or is not a staged release"
+        );
+        // As in other kubelet upgrades, an API server that does not respond is no reason to refuse.
+        match self.parts.control.cluster_minor().await {
+            Some(cluster) if cluster < minor => bail!(
+                "{upgrade} would be newer than the cluster's API server {}",
+                part.format_version(cluster)
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the preflight failures of the config and of the cluster. The config is not checked

@@ -365,6 +365,10 @@ impl MachineHandler {
         if let Some(why) = refused {
             return self.audit_operation(record, Err(anyhow!(why))).await;
         }
+        let kubelet = self.request_kubelet_with_os(&system, version, request.kubelet_minor);
+        if let Err(error) = kubelet.await {
+            return self.audit_operation(record, Err(error)).await;
+        }
         let health = self.parts.control.health_snapshot().await;
         let mut operation = power::build_operation(
             peer,

@@ -121,7 +121,7 @@ pub(super) fn rollout_with_machines_to_proto(rollout: &Rollout) -> v1::Rollout {
             .map(|version| version.to_string())
             .unwrap_or_default(),
         state: one.state.as_str().to_owned(),
-        message: one.note.clone(),
+        message: rollout.machine_note(one),
     });
     v1::Rollout {
         machines: machines.collect(),

@@ -21,12 +21,16 @@ fn config_with(lines: &str) -> String {
 /// Starts the API of a machine with OS version 1.1.0, whose image bundles Kubernetes 1.35 to 1.37.
 /// `lines` sets the cluster's version.
 async fn machine(lines: &str) -> TestApiServer {
+    machine_with_config(&config_with(lines)).await
+}
+
+async fn machine_with_config(config: &str) -> TestApiServer {
     let image = OsImageVersions::from_os_release(
         "MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4",
     );
     let ledger = |folder: &std::path::Path| {
         Arc::new(
-            Arc::into_inner(enrolled(folder, &config_with(lines)))
+            Arc::into_inner(enrolled(folder, config))
                 .unwrap()
                 .with_running_image_versions(image),
         )
@@ -240,4 +244,64 @@ async fn machine_that_has_seen_control_planes_has_joined_even_without_pinned_ver
     let stored = server.ledger.store_control_plane_addresses(&addresses);
     stored.unwrap();
     assert_eq!(has_joined().await, Some(true));
+}
+
+#[tokio::test]
+async fn worker_stores_the_kubelet_of_an_os_upgrade_until_a_later_request_withdraws_it() {
+    let staged = "1.2.0".parse().unwrap();
+    let upgrade = async |server: &TestApiServer, kubelet_minor| {
+        {
+            let mut system = server.control.system.lock().unwrap();
+            system.inactive = Some(staged);
+            system.inactive_minors = Some(BundledMinorVersions {
+                kubernetes: vec![35, 36],
+                etcd: vec![7],
+            });
+        }
+        let request = v1::UpgradeRequest {
+            version: "1.2.0".to_owned(),
+            kubelet_minor,
+            ..Default::default()
+        };
+        let mut client = client(server, "machined:admin").await;
+        let response = client.upgrade(request).await;
+        let order = response
+            .map_err(|status| status.message().to_owned())?
+            .into_inner()
+            .order;
+        client
+            .cancel_order(v1::CancelOrderRequest { order })
+            .await
+            .unwrap();
+        Ok::<_, String>(
+            server
+                .ledger
+                .pinned_versions()
+                .kubelet_requested_with_os(staged),
+        )
+    };
+    let control_plane = machine("  kubernetesVersion: v1.35\n").await;
+    assert!(
+        upgrade(&control_plane, 36)
+            .await
+            .unwrap_err()
+            .contains("only a worker")
+    );
+
+    let newest = format!("kubernetesVersion: {}", KubernetesVersion::NEWEST);
+    let worker = machine_with_config(
+        &cluster()
+            .worker
+            .replace(&newest, "kubernetesVersion: v1.35"),
+    )
+    .await;
+    for (minor, refusal) in [
+        (37, "does not include kubelet v1.37"),
+        (70_000, "out of range"),
+    ] {
+        assert!(upgrade(&worker, minor).await.unwrap_err().contains(refusal));
+    }
+    assert_eq!(upgrade(&worker, 36).await, Ok(Some(36)));
+    assert_eq!(desired(&worker).await, [35]);
+    assert_eq!(upgrade(&worker, 0).await, Ok(None));
 }

@@ -316,6 +316,7 @@ impl RolloutClient {
             force: false,
             strict_drain: true,
             rollback: false,
+            kubelet_minor: rollout.kubelet_minor_with_os(machine).map_or(0, Into::into),
         };
         let call = async {
             self.client(target_of(machine))

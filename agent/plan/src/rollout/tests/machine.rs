@@ -76,6 +76,10 @@ pub(super) struct SimulatedMachine {
     /// The extensions to roll back to, from the request of a reboot with other extensions until the
     /// end of their trial.
     previous_extensions: Option<ExtensionSet>,
+    /// The kubelet minor version that was requested together with the new OS version.
+    kubelet_with_os: Option<u16>,
+    /// Whether the machine's agent is too old to upgrade the kubelet together with the OS.
+    pub ignores_kubelet_with_os: bool,
 }
 
 pub(super) fn old_version() -> OsVersion {
@@ -130,6 +134,8 @@ impl SimulatedMachine {
             minor_upgrade: None,
             passes: BTreeMap::new(),
             previous_extensions: None,
+            kubelet_with_os: None,
+            ignores_kubelet_with_os: false,
         }
     }
 
@@ -198,7 +204,7 @@ impl SimulatedMachine {
         }
     }
 
-    pub fn upgrade(&mut self, now: u64) -> RequestOutcome {
+    pub fn upgrade(&mut self, now: u64, kubelet: Option<u16>) -> RequestOutcome {
         if !matches!(self.state, SimulatedState::Up { .. })
             || self.report.inactive_version != Some(new_version())
         {
@@ -206,6 +212,7 @@ impl SimulatedMachine {
                 "the machine is not ready to upgrade".to_owned(),
             );
         }
+        self.kubelet_with_os = kubelet.filter(|_| !self.ignores_kubelet_with_os);
         let drain_seconds = if self.failure == Some(InjectedFailure::DrainBlocked) {
             660
         } else {
@@ -370,6 +377,9 @@ impl SimulatedMachine {
                 (new_version(), Some(old_version()));
             self.report.extensions.active = self.report.extensions.next.clone();
             self.state = SimulatedState::TrialBoot { since: now };
+            if let Some(minor) = self.kubelet_with_os {
+                self.set_minors(VersionedComponent::Kubelet, running_minor(minor));
+            }
         }
     }
 
@@ -416,6 +426,9 @@ impl SimulatedMachine {
                 }
                 (self.report.running, self.report.inactive_version) =
                     (old_version(), Some(new_version()));
+                if self.kubelet_with_os.is_some() {
+                    self.set_minors(VersionedComponent::Kubelet, running_minor(35));
+                }
                 (self.state, self.report.trial) = (
                     SimulatedState::Off {
                         until: now + self.reboot_seconds,

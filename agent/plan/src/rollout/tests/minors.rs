@@ -64,9 +64,91 @@ fn two_minor_upgrade_respects_skew_and_an_offline_worker_catches_up() {
             world
                 .machines
                 .iter()
-                .all(|machine| machine.restarts == 1 + u32::from(machine.role.is_kubernetes_node()))
+                .all(|machine| machine.restarts == 1 + u32::from(machine.role.is_control_plane()))
         );
         assert_eq!(world.peak_unavailable, 8);
+    }
+}
+
+fn worker_restarts(world: &World) -> Vec<u32> {
+    let workers = world
+        .machines
+        .iter()
+        .filter(|one| one.role == machine_config::Role::Worker);
+    workers.map(|worker| worker.restarts).collect()
+}
+
+#[test]
+fn workers_stage_the_release_first_and_reboot_once_after_the_control_planes() {
+    let mut world = World::with_request(cluster(0, 3, 3), minor_upgrade_request(Some(36), None), 0);
+    world.machine("w2").ignores_kubelet_with_os = true;
+    world.run_until(|world| !world.upgrade_requests.is_empty());
+    let worker = world.record.machines.last().unwrap();
+    assert_eq!(
+        world.record.machine_note(worker),
+        "reboots after the control planes, into version 1.2.0 with kubelet v1.36"
+    );
+    world.run_until_phase(RolloutPhase::Done);
+    let requests = world.requested_machines();
+    let first_worker = requests.iter().position(|name| name.starts_with('w'));
+    assert_eq!(first_worker, Some(4 * 3), "{requests:?}");
+    assert_eq!(worker_restarts(&world), [1, 2, 1]);
+    for machine in &world.machines {
+        assert_eq!(machine.minor(VersionedComponent::Kubelet), Some(36));
+    }
+    assert_eq!(world.record.format, 2);
+}
+
+#[test]
+fn worker_that_rolls_back_keeps_its_kubelet_and_stops_the_other_workers() {
+    let mut request = minor_upgrade_request(Some(37), Some(7));
+    request.options.canary_seconds = 60;
+    let mut world = World::with_request(cluster(0, 3, 3), request, 0);
+    world.machine("w1").failure = Some(InjectedFailure::RollsBack);
+    world.run_until_phase(RolloutPhase::Stopped);
+    world.run_for(600);
+    let message = &world.record.message;
+    assert!(
+        message.starts_with("w1: the machine rolled back to version 1.1.0"),
+        "{message}"
+    );
+    assert_eq!(
+        world.machine("w1").minor(VersionedComponent::Kubelet),
+        Some(35)
+    );
+    assert_eq!(worker_restarts(&world), [1, 0, 0]);
+    world.machine("w1").failure = None;
+    world.control(RETRY).unwrap();
+    world.run_until_phase(RolloutPhase::Done);
+    assert!(world.machines.iter().all(has_target_minors));
+    assert_eq!(worker_restarts(&world), [2, 1, 1]);
+}
+
+#[test]
+fn rollout_after_an_abort_still_reboots_each_worker_once() {
+    let request = || minor_upgrade_request(Some(37), Some(7));
+    for steps_before_abort in 0..=6 {
+        let mut world = World::with_request(cluster(0, 3, 2), request(), 0);
+        world.run_until(|world| world.record.describe_steps().1 >= steps_before_abort);
+        world.control(RolloutControlCommand::Abort).unwrap();
+        world.run_for(900);
+        let record = start_rollout(&world.machines, request(), Some(&world.record)).unwrap();
+        world.replace_record(record);
+        world.run_until_phase(RolloutPhase::Done);
+        assert!(world.machines.iter().all(has_target_minors));
+        assert_eq!(worker_restarts(&world), [1, 1], "{steps_before_abort}");
+    }
+}
+
+#[test]
+fn rollout_completes_if_an_older_leader_drops_the_order_of_the_workers() {
+    for moment in (0..2400).step_by(200) {
+        let request = minor_upgrade_request(Some(37), Some(7));
+        let mut world = World::with_request(cluster(0, 3, 2), request, 0);
+        world.run_for(moment);
+        world.record.workers_reboot_once = false;
+        world.run_until_phase(RolloutPhase::Done);
+        assert!(world.machines.iter().all(has_target_minors), "{moment}");
     }
 }
 

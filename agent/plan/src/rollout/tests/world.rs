@@ -371,6 +371,7 @@ impl World {
                         .find(|one| one.name == machine)
                         .unwrap();
                     let step = self.record.current_step(known);
+                    let kubelet = self.record.kubelet_minor_with_os(known);
                     if !self.record.rotates_keys() {
                         self.assert_upgrade_is_safe(&machine);
                     }
@@ -386,7 +387,13 @@ impl World {
                         RolloutStep::Extensions(_) => {
                             self.machine(&machine).reboot_with_next_extensions(now)
                         }
-                        RolloutStep::OsUpgrade(_) => self.machine(&machine).upgrade(now),
+                        RolloutStep::OsUpgrade(_) => {
+                            if let Some(minor) = kubelet {
+                                let part = VersionedComponent::Kubelet;
+                                self.assert_minor_upgrade_is_safe(MinorUpgrade { part, minor });
+                            }
+                            self.machine(&machine).upgrade(now, kubelet)
+                        }
                     };
                     agent.answers.insert(machine.clone(), answer);
                     self.upgrade_requests.push((machine, now));
