@@ -17,6 +17,21 @@ pub struct LocalCluster<'a> {
     _cleanup: CleanupCommand,
 }
 
+impl Drop for LocalCluster<'_> {
+    /// Copies the console logs out of the cluster's folder, which the cleanup deletes. A failed test
+    /// keeps its home folder.
+    fn drop(&mut self) {
+        let folder = self.home.join("machinectl/clusters").join(self.name);
+        for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+            if file.file_name().to_string_lossy().ends_with(".console.log")
+                && let Err(error) = std::fs::copy(file.path(), self.home.join(file.file_name()))
+            {
+                eprintln!("cannot keep {}: {error}", file.path().display());
+            }
+        }
+    }
+}
+
 impl<'a> LocalCluster<'a> {
     /// Prepares the cleanup of a cluster with this name, but does not create the cluster.
     pub fn new(home: &'a Path, name: &'static str) -> anyhow::Result<Self> {
