@@ -12,7 +12,7 @@ same_bytes
 recipe=$1
 [ -e "$recipe" ] || [ ! -d "$here/extensions/$recipe" ] || recipe=$here/extensions/$recipe
 
-need_packages binutils cryptsetup-bin debian-archive-keyring erofs-utils kmod openssl python3 xz-utils
+need_packages binutils cryptsetup-bin debian-archive-keyring erofs-utils kmod openssl patch python3 xz-utils
 command -v mkosi >/dev/null || install_from_backports mkosi
 PATH=$("$here/../.ci/tool" go)/bin:$PATH:/usr/sbin
 

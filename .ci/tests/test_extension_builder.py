@@ -10,8 +10,8 @@ from pathlib import Path
 
 IMAGE = Path(__file__).resolve().parents[2] / "image"
 sys.path[:0] = [str(IMAGE / "extension-builder"), str(IMAGE / "dist/sbom")]
-kit, modules, packages, recipe, tools, tree = map(
-    importlib.import_module, ["kit", "modules", "packages", "recipe", "tools", "tree"]
+dkms, kit, modules, packages, recipe, tools, tree = map(
+    importlib.import_module, ["dkms", "kit", "modules", "packages", "recipe", "tools", "tree"]
 )
 
 KERNEL = "6.12.1-amd64"
@@ -49,12 +49,26 @@ class ExtensionBuilder(unittest.TestCase):
             ('name = "a"\npackage = ["lvm2"]', ":2: unknown field package; did you mean packages"),
             ('name = "a"\n\npackages = ["--purge"]', ":3: packages must be"),
             ('name = "a"\nexclude = ["usr/../etc"]', ":2: exclude must be"),
+            ('name = "a"\ndkms-patches = {"zfs-dkms=1" = ["missing.patch"]}', ":2: dkms-patches must be"),
+            ('name = "a"\ndkms-patches = {zfs-dkms = []}', ":2: dkms-patches must be"),
             ('name = "../a"', ":1: name must be"),
             ("", "the field name is missing"),
             ("a = " + "[" * 100_000, "invalid TOML"),
             ("#" * 300_000, "must not be larger than 256 KiB"),
         ]:
             self.assert_refused(pattern, recipe.read_recipe, self.write("recipe.toml", text))
+
+    def test_patch_is_applied_or_stops_the_build(self):
+        source = self.write("driver.c", "old\n")
+        patch = self.write("fix.patch", "--- a/driver.c\n+++ b/driver.c\n@@ -1 +1 @@\n-old\n+new\n")
+        dkms.apply_patches([patch], self.folder)
+        self.assertEqual(source.read_text(), "new\n")
+        self.assert_refused("fix.patch does not apply", dkms.apply_patches, [patch], self.folder)
+
+    def test_failed_compilation_reports_the_errors_instead_of_the_last_lines(self):
+        error = "nv-pci.c:237:9: error: too few arguments"
+        self.assertEqual(dkms.describe_failure(f"{error}\n" + "gcc -Werror=return-type\n" * 100), [error])
+        self.assertEqual(dkms.describe_failure("No space left on device"), ["No space left on device"])
 
     def test_file_of_the_image_is_left_out_if_it_is_the_same_and_refused_if_it_differs(self):
         self.tree.add("usr/bin/sh", self.folder / "sh")

@@ -54,8 +54,12 @@ def run_script(recipe: Recipe, tree: Tree, cache: Path) -> list[Path]:
 
 def add_modules(recipe: Recipe, tree: Tree, apt: Apt, cache: Path) -> list[Path]:
     """Adds all kernel modules, and returns those that are not from Debian's kernel."""
-    for package in apt.download(recipe.dkms).values():
-        for module in dkms.build_modules(package, recipe.build_packages, tree.kit, apt, cache):
+    sources = {f"{one.name}={one.control['Version']}": one for one in apt.download(recipe.dkms).values()}
+    for unused in sorted(recipe.dkms_patches.keys() - sources.keys()):
+        log(f"warning: not applying the patches for {unused}, because the build uses {', '.join(sources) or 'no DKMS'}")
+    for key, package in sources.items():
+        patches = [recipe.folder / name for name in recipe.dkms_patches.get(key, [])]
+        for module in dkms.build_modules(package, patches, recipe.build_packages, tree.kit, apt, cache):
             tree.add(f"usr/lib/modules/{tree.kit.kernel}/updates/dkms/{module.name}", module, package)
     out_of_tree = [tree.root / path for path in modules.own_modules(tree)]
     if out_of_tree or recipe.kernel_modules:

@@ -16,14 +16,18 @@ BUILD_PACKAGES = ["bc", "binutils", "dkms", "file", "g++", "gawk", "gcc", "kmod"
 TIMEOUT_SECONDS = 4 * 3600
 
 
-def build_modules(package: Package, build_packages: list[str], kit: Kit, apt: Apt, cache: Path) -> list[Path]:
-    """Returns the unsigned modules. They are compiled once for each kernel and package version."""
+def build_modules(
+    package: Package, patches: list[Path], build_packages: list[str], kit: Kit, apt: Apt, cache: Path
+) -> list[Path]:
+    """Returns the unsigned modules. They are compiled once for each kernel, package version and set of patches."""
     headers = kit.packages("linux-headers") + kit.packages("linux-kbuild")
 
     def build(output: Path) -> None:
         root = create_tree(output.parent, headers, build_packages, apt, cache)
         for file in [*headers, package.file]:
             unpack_over(file, root)
+        name, version = module_source(package)
+        apply_patches(patches, root / f"usr/src/{name}-{version}")
         compile_package(package, kit.kernel, root)
         for module in root.glob(f"var/lib/dkms/*/*/{kit.kernel}/*/module/*.ko*"):
             # Debian renames some modules, and maps the names back in /etc. Use the name that the kernel knows.
@@ -33,7 +37,7 @@ def build_modules(package: Package, build_packages: list[str], kit: Kit, apt: Ap
         if not any(output.iterdir()):
             raise BuildError(f"dkms: {package.name} built no kernel module")
 
-    inputs = [*map(sha256, [package.file, *headers]), *build_packages]
+    inputs = [*map(sha256, [package.file, *headers, *patches]), *build_packages]
     return sorted(cached(cache, f"dkms/{package.name}", inputs, build).iterdir())
 
 
@@ -70,17 +74,40 @@ def unpack_over(file: Path, root: Path) -> None:
     run("tar", "-C", root, "--keep-directory-symlink", "-xf", archive)
 
 
-def compile_package(package: Package, kernel: str, root: Path) -> None:
+def module_source(package: Package) -> tuple[str, str]:
+    """Returns the name and version by which DKMS knows the package's source."""
     configs = [found for path in package.files if (found := re.fullmatch(r"usr/src/([^/]+)/dkms\.conf", path))]
     source = re.fullmatch(r"(.+?)-(\d.*)", configs[0][1]) if configs else None
     if source is None:
         raise BuildError(f"dkms: {package.name} has no /usr/src/NAME-VERSION/dkms.conf")
+    return source[1], source[2]
+
+
+def apply_patches(patches: list[Path], source: Path) -> None:
+    for patch in patches:
+        command = ["patch", "--force", "--fuzz=0", "--strip=1", f"--directory={source}", f"--input={patch}"]
+        result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        if result.returncode != 0:
+            raise BuildError(f"{patch} does not apply to {source.name}:\n{result.stdout}{result.stderr}".strip())
+
+
+def describe_failure(log_text: str) -> list[str]:
+    """Returns the compiler's errors, or else the end of the log. Command lines are cut short."""
+    lines = log_text.splitlines()
+    errors = [line for line in lines if re.search(r"\berror: |^ERROR: ", line)]
+    return [line[:300] for line in errors[:25] or lines[-25:]]
+
+
+def compile_package(package: Package, kernel: str, root: Path) -> None:
+    name, version = module_source(package)
     # dkms would otherwise sign the modules with a key that it generates.
     (root / "etc/dkms/framework.conf").write_text("sign_file=/nonexistent\n")
     mounts = 'mount -t proc proc "$0/proc" && mount --rbind /dev "$0/dev" && exec chroot "$0" "$@"'
     isolated = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", mounts, str(root)]
-    dkms = ["dkms", "build", "-m", source[1], "-v", source[2], "-k", kernel]
+    dkms = ["dkms", "build", "-m", name, "-v", version, "-k", kernel]
     environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C", "SOURCE_DATE_EPOCH": "0"}
+    # A build takes many minutes, so it reports all files that do not compile.
+    environment["MAKEFLAGS"] = "-k"
     started, output = time.monotonic(), root / "dkms.log"
     with (
         output.open("w") as log_file,
@@ -99,5 +126,5 @@ def compile_package(package: Package, kernel: str, root: Path) -> None:
                     raise BuildError(f"dkms: {package.name} did not compile within four hours") from error
     if process.returncode != 0:
         logs = [output, *root.glob("var/lib/dkms/*/*/build/make.log")]
-        lines = [line for file in logs for line in file.read_text(errors="replace").splitlines()[-25:]]
+        lines = [line for file in logs for line in describe_failure(file.read_text(errors="replace"))]
         raise BuildError("\n  ".join([f"dkms: cannot compile {package.name} for kernel {kernel}:", *lines]))

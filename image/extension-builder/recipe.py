@@ -59,6 +59,10 @@ FIELDS: dict[str, tuple[Check, str]] = {
     "kernel-modules": (list_of(RELATIVE), 'a list of patterns, such as ["drivers/gpu/drm/xe/xe"]'),
     "firmware": PACKAGES,
     "dkms": PACKAGES,
+    "dkms-patches": (
+        table_of(text(r"[a-z0-9][a-z0-9+.-]+=[\w.+~:-]+"), list_of(RELATIVE)),
+        'a table of patch files beside the recipe, such as {"zfs-dkms=2.3.9-1" = ["fix.patch"]}',
+    ),
     "build-packages": PACKAGES,
     "script": (RELATIVE, "the name of an executable file beside the recipe"),
     "load-modules": (list_of(text(r"\w[\w-]{0,63}")), 'a list of module names, such as ["zfs"]'),
@@ -82,6 +86,7 @@ class Recipe:
     kernel_modules: list[str] = field(default_factory=list)
     firmware: list[str] = field(default_factory=list)
     dkms: list[str] = field(default_factory=list)
+    dkms_patches: dict[str, list[str]] = field(default_factory=dict)
     build_packages: list[str] = field(default_factory=list)
     script: str = ""
     load_modules: list[str] = field(default_factory=list)
@@ -115,13 +120,20 @@ def read_recipe(path: Path) -> Recipe:
     return Recipe(path.parent.resolve(), **{key.replace("-", "_"): value for key, value in values.items()})
 
 
+def named_files(key: str, value: Any) -> list[str]:
+    """Returns the files beside the recipe that a valid field refers to."""
+    if key == "dkms-patches":
+        return [name for names in value.values() for name in names]
+    return [value] if key in ("apt-sources", "script") else []
+
+
 def describe_problem(folder: Path, key: str, value: Any) -> str | None:
     if key not in FIELDS:
         similar = difflib.get_close_matches(key, FIELDS, 1)
         hint = f"did you mean {similar[0]}?" if similar else f"the fields are {', '.join(FIELDS)}"
         return f"unknown field {key}; {hint}"
     is_valid, expected = FIELDS[key]
-    if not is_valid(value) or (key in ("apt-sources", "script") and not (folder / value).is_file()):
+    if not is_valid(value) or not all((folder / name).is_file() for name in named_files(key, value)):
         return f"{key} must be {expected}"
     if key == "runtime-handlers" and "runc" in value:
         return "the runtime handler runc belongs to the OS image; choose another name"
