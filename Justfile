@@ -110,7 +110,7 @@ macos: setup
 outdated image=(cache / "current-image"):
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot encryption join learner load endpoint balancer agents look secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption join learner load endpoint balancer agents look rollout secrets sizes.
 [group('more checks')]
 bench *parts: release
     image/bench.sh target/release/machined target/release/machinectl {{ parts }}

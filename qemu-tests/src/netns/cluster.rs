@@ -194,6 +194,11 @@ impl Cluster {
         Ok(path.display().to_string())
     }
 
+    /// Returns the folder with the generated configs.
+    pub fn config_dir(&self) -> &Path {
+        &self.documents
+    }
+
     /// Returns the machine with this name.
     pub fn node(&mut self, name: &str) -> anyhow::Result<&mut Node> {
         let node = self.nodes.iter_mut().find(|node| node.name == name);

@@ -6,7 +6,7 @@ mod simulated;
 
 use std::convert::Infallible;
 use std::io::Read;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -71,15 +71,7 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let joined = names.join(",");
     args.extend(["--control-planes", "cp1", "--workers", &joined]);
     let documents = gen_config(shop.path(), "bench", &args)?;
-    let tls = Arc::new(tls_config(&documents, &names)?);
-    let accepted = Arc::<AtomicUsize>::default();
-    let (send, started) = std::sync::mpsc::channel();
-    let count = Arc::clone(&accepted);
-    std::thread::spawn(move || {
-        let ended = serve(tls, count, &send);
-        let _ = send.send(ended);
-    });
-    started.recv().context("the simulated agents stopped")??;
+    let accepted = start_simulated_agents(&documents, &names, Ipv4Addr::UNSPECIFIED)?;
 
     let address = |index: usize| format!("127.1.{}.{}", index / 250, index % 250 + 1);
     let (mut apply, mut machines) = (vec!["apply-config".to_owned()], String::new());
@@ -135,6 +127,25 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     shop.done();
     Ok(())
+}
+
+/// Starts agents with these names at an address of the operator's namespace. Returns the
+/// number of configs that they have received.
+pub(crate) fn start_simulated_agents(
+    documents: &Path,
+    names: &[String],
+    address: Ipv4Addr,
+) -> anyhow::Result<Arc<AtomicUsize>> {
+    let tls = Arc::new(tls_config(documents, names)?);
+    let accepted = Arc::<AtomicUsize>::default();
+    let (send, started) = std::sync::mpsc::channel();
+    let count = Arc::clone(&accepted);
+    std::thread::spawn(move || {
+        let ended = serve(address, tls, count, &send);
+        let _ = send.send(ended);
+    });
+    started.recv().context("the simulated agents stopped")??;
+    Ok(accepted)
 }
 
 fn run(settings: &Settings, home: &Path, args: &[String]) -> anyhow::Result<Cost> {
@@ -220,6 +231,7 @@ fn tls_config(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig
 
 /// Serves all agents on one thread, which leaves a CPU free for machinectl.
 fn serve(
+    address: Ipv4Addr,
     tls: Arc<ServerConfig>,
     accepted: Arc<AtomicUsize>,
     started: &std::sync::mpsc::Sender<anyhow::Result<()>>,
@@ -227,7 +239,7 @@ fn serve(
     Net::enter_operator_namespace()?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
-        let listener = TcpListener::bind(SocketAddr::from(([0, 0, 0, 0], PORT))).await?;
+        let listener = TcpListener::bind(SocketAddr::from((address, PORT))).await?;
         let _ = started.send(Ok(()));
         let acceptor = TlsAcceptor::from(tls);
         loop {
@@ -249,9 +261,15 @@ async fn serve_connection(
 ) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
+    let name = stream
+        .get_ref()
+        .1
+        .server_name()
+        .unwrap_or_default()
+        .to_owned();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        let accepted = Arc::clone(&accepted);
-        async move { Ok::<_, Infallible>(simulated::respond(request, &accepted).await) }
+        let (accepted, name) = (Arc::clone(&accepted), name.clone());
+        async move { Ok::<_, Infallible>(simulated::respond(request, name, &accepted).await) }
     });
     let connection = http2::Builder::new(TokioExecutor::new());
     // It does not matter how the client closes the connection.

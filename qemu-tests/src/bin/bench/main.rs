@@ -21,6 +21,7 @@ mod load;
 mod ours;
 mod peer;
 mod reconcile;
+mod rollout;
 mod settings;
 mod table;
 mod traffic;
@@ -53,7 +54,7 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     if settings.wants("encryption") {
         encryption::compare(settings, table)?;
     }
-    let parts: [(&str, Part); 7] = [
+    let parts: [(&str, Part); 8] = [
         ("join", join::compare),
         ("learner", learner::measure),
         ("load", traffic::compare),
@@ -61,6 +62,7 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         ("balancer", balancer::compare),
         ("agents", agents::measure),
         ("look", reconcile::compare),
+        ("rollout", rollout::compare),
     ];
     for (name, part) in parts {
         if settings.wants(name) {

@@ -49,7 +49,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     for time in 1..=RUNS {
         for (column, count) in [FEW_NODES, MANY_NODES].into_iter().enumerate() {
             inside::run(Net::enter_operator_namespace, || async {
-                set_node_count(&client, api, count).await?;
+                set_node_count(&client, api, count, fake_node).await?;
                 wait_for_stable_nodes(&client, api).await
             })?;
             let cost = measure_pass(&mut cluster)?;
@@ -72,14 +72,19 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
 }
 
 /// Replaces the fake nodes so that the cluster has `count` nodes.
-async fn set_node_count(client: &Client, api: SocketAddr, count: usize) -> anyhow::Result<()> {
+pub(crate) async fn set_node_count(
+    client: &Client,
+    api: SocketAddr,
+    count: usize,
+    node: fn(usize) -> Value,
+) -> anyhow::Result<()> {
     let mut connection = client.connect(api).await?;
     let ours = format!("{NODES}?{FAKE_NODE_SELECTOR}");
     let (code, _) = connection.send("DELETE", &ours, "").await?;
     ensure!(code == 200, "deleting nodes: {code}");
     for index in 1..count {
         let (code, body) = connection
-            .send("POST", NODES, &fake_node(index).to_string())
+            .send("POST", NODES, &node(index).to_string())
             .await?;
         let why = String::from_utf8_lossy(&body);
         ensure!(code == 201, "creating a node: {code}: {why}");
@@ -88,7 +93,7 @@ async fn set_node_count(client: &Client, api: SocketAddr, count: usize) -> anyho
 }
 
 /// Waits until the fake nodes stop changing.
-async fn wait_for_stable_nodes(client: &Client, api: SocketAddr) -> anyhow::Result<()> {
+pub(crate) async fn wait_for_stable_nodes(client: &Client, api: SocketAddr) -> anyhow::Result<()> {
     let deadline = Deadline::new(400, "the controllers to stop updating the nodes");
     let mut connection = client.connect(api).await?;
     let (mut last, mut since) = (Vec::new(), Instant::now());
@@ -111,7 +116,7 @@ async fn wait_for_stable_nodes(client: &Client, api: SocketAddr) -> anyhow::Resu
     Ok(())
 }
 
-fn fake_node(index: usize) -> Value {
+pub(crate) fn fake_node(index: usize) -> Value {
     let images: Vec<_> = (0..40)
         .map(|image| {
             json!({
@@ -175,7 +180,7 @@ fn find_reconcile_count(value: &Value) -> Option<f64> {
 }
 
 /// Returns the agent's PID. Only one test network exists at a time, and it has one machine.
-fn agent_pid() -> anyhow::Result<u32> {
+pub(crate) fn agent_pid() -> anyhow::Result<u32> {
     let all = std::fs::read_dir("/proc")?.flatten();
     let is_agent = |pid: &u32| {
         let connection = std::fs::read(format!("/proc/{pid}/cmdline"));
@@ -187,7 +192,7 @@ fn agent_pid() -> anyhow::Result<u32> {
 
 /// Returns the CPU time that the process has used, including threads that have exited, in
 /// milliseconds.
-fn cpu_time_ms(pid: u32) -> anyhow::Result<f64> {
+pub(crate) fn cpu_time_ms(pid: u32) -> anyhow::Result<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields = text.rsplit(')').next().context("no fields")?;
     let ticks = fields.split_whitespace().skip(11).take(2);

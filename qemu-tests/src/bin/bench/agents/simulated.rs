@@ -1,4 +1,5 @@
-//! The responses of a simulated agent: a healthy machine whose config matches whatever it is sent.
+//! The responses of a simulated agent: a healthy machine whose config matches whatever it is sent,
+//! and which stages any release at once.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,9 +10,10 @@ use tonic_prost::ProstCodec;
 
 use super::AGENTS;
 
-/// Responds to one gRPC call, and counts each received config in `accepted`.
+/// Responds to one gRPC call as the worker `name`, and counts each received config in `accepted`.
 pub(super) async fn respond(
     request: hyper::Request<Incoming>,
+    name: String,
     accepted: &AtomicUsize,
 ) -> hyper::Response<tonic::body::Body> {
     // Decodes the request as `$request`, and responds with a fixed message.
@@ -37,11 +39,27 @@ pub(super) async fn respond(
         "Status" => {
             let response = v1::StatusResponse {
                 generation: 1,
+                looked_at: 1,
+                hostname: name,
+                role: "worker".to_owned(),
+                system: Some(v1::SystemVersions {
+                    running: "0.9.0".to_owned(),
+                    other: "1.0.0".to_owned(),
+                    ..Default::default()
+                }),
                 settled: true,
                 node_ready: true,
                 ..Default::default()
             };
             reply!(v1::StatusRequest, response)
+        }
+        "Version" => reply!(v1::VersionRequest, v1::VersionResponse::default()),
+        "PrepareUpgrade" => {
+            let response = v1::PrepareUpgradeResponse {
+                percent: 100,
+                ..Default::default()
+            };
+            reply!(v1::PrepareUpgradeRequest, response)
         }
         "GetMinors" => reply!(v1::GetMinorsRequest, v1::GetMinorsResponse::default()),
         "ListGenerations" => reply!(

@@ -1,0 +1,148 @@
+//! Measures how the rollout leader's CPU time and Kubernetes API traffic grow with the cluster. The
+//! leader is a real control plane, and the workers are simulated agents with fake Node objects.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use qemu_tests::netns::{Cluster, Net};
+use serde_json::{Value, json};
+
+use crate::client::Client;
+use crate::reconcile::{agent_pid, cpu_time_ms, fake_node, set_node_count, wait_for_stable_nodes};
+use crate::settings::Settings;
+use crate::table::Table;
+use crate::{agents, inside};
+
+const SIZES: [usize; 2] = [100, 1000];
+
+/// All simulated agents listen at the operator's address.
+const AGENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+
+/// The leader lists the nodes once a minute, so each measurement includes one such request.
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// What the leader used in one minute of a rollout.
+struct Usage {
+    cpu_ms: f64,
+    api_kilobytes: f64,
+}
+
+pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
+    let names: Vec<_> = (1..SIZES[1]).map(|number| format!("w{number}")).collect();
+    // The default pod subnet fits only 256 nodes.
+    let args = [
+        "--pod-subnet",
+        "10.128.0.0/14",
+        "--workers",
+        &names.join(","),
+    ];
+    let mut cluster =
+        Cluster::with_gen_config_args("bench-rollout", &settings.double, &["cp1"], &args)?;
+    agents::start_simulated_agents(cluster.config_dir(), &names, AGENT_ADDRESS)?;
+    cluster.with_slots(&["cp1"])?;
+    cluster.power_on(&["cp1"])?;
+    cluster.enrol(&["cp1"])?;
+    cluster.bootstrap("cp1", 180)?;
+    cluster.until_joined(&["cp1"], 180)?;
+    let release = cluster.release("1.0.0", "owner")?;
+    let few = measure(&mut cluster, &release, SIZES[0])?;
+    let many = measure(&mut cluster, &release, SIZES[1])?;
+    for (figure, unit, many, few) in [
+        ("CPU time", "ms", many.cpu_ms, few.cpu_ms),
+        ("API traffic", "kB", many.api_kilobytes, few.api_kilobytes),
+    ] {
+        let row = format!("rollout leader's {figure} per minute with 1000 machines | with 100");
+        table.compare(&row, unit, &[many], &[few], 10.0);
+    }
+    cluster.done();
+    Ok(())
+}
+
+/// Starts a rollout of the version that the control plane already runs, and measures the leader while
+/// it stages the release on the workers.
+fn measure(cluster: &mut Cluster, release: &str, machines: usize) -> anyhow::Result<Usage> {
+    let client = Client::from_kubeconfig(&cluster.home().join("kubeconfig"))?;
+    let api = SocketAddr::new(cluster.node("cp1")?.address.parse()?, 6443);
+    inside::run(Net::enter_operator_namespace, || async {
+        set_node_count(&client, api, machines, simulated_worker).await?;
+        wait_for_stable_nodes(&client, api).await
+    })?;
+    cluster.machinectl(&["rollout", "start", release, "-n", "cp1"], 300)?;
+    cluster.until_rollout("prepared", 120)?;
+
+    let (agent, network) = (agent_pid()?, cluster.node("cp1")?.network_prefix());
+    let (cpu_before, before) = (cpu_time_ms(agent)?, api_connections(&network, agent)?);
+    let (started, mut after) = (Instant::now(), before.clone());
+    // A connection's counters disappear when it closes, so they are sampled throughout.
+    while started.elapsed() < WINDOW {
+        std::thread::sleep(Duration::from_millis(500));
+        after.extend(api_connections(&network, agent)?);
+    }
+    let usage = Usage {
+        cpu_ms: cpu_time_ms(agent)? - cpu_before,
+        api_kilobytes: (after.values().sum::<f64>() - before.values().sum::<f64>()) / 1000.0,
+    };
+
+    let status = cluster.machinectl(&["rollout", "status", "-n", "cp1", "-o", "json"], 60)?;
+    let status: Value = serde_json::from_str(&status)?;
+    let listed = status["machines"]
+        .as_array()
+        .context("the rollout has no machines")?;
+    let staged = listed
+        .iter()
+        .filter(|one| one["state"] == "prepared")
+        .count();
+    ensure!(
+        listed.len() == machines
+            && status["state"] == "running"
+            && staged >= 20
+            && usage.api_kilobytes > 0.0,
+        "the leader did not work normally: {staged} of {} machines staged, {}",
+        listed.len(),
+        status["message"]
+    );
+    eprintln!("bench: {machines} machines: the release is staged on {staged}");
+    cluster.machinectl(&["rollout", "abort", "-n", "cp1"], 60)?;
+    Ok(usage)
+}
+
+/// Returns a Node whose agent is one of the simulated agents.
+fn simulated_worker(index: usize) -> Value {
+    let mut node = fake_node(index);
+    node["metadata"]["name"] = json!(format!("w{index}"));
+    node["status"]["addresses"][0]["address"] = json!(AGENT_ADDRESS.to_string());
+    node["status"]["nodeInfo"] = json!({ "osImage": "machined" });
+    node
+}
+
+/// Returns the bytes that each of a process's connections to an API server has carried, by the
+/// connection's local address.
+fn api_connections(network: &[String; 2], pid: u32) -> anyhow::Result<BTreeMap<String, f64>> {
+    let output = Command::new(&network[0])
+        .arg(&network[1])
+        .args(["ss", "-HOtinp", "dport = :6443"])
+        .output()
+        .context("run ss")?;
+    ensure!(
+        output.status.success(),
+        "ss: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let (text, owner) = (String::from_utf8(output.stdout)?, format!("pid={pid},"));
+    let connection = |line: &str| {
+        let counters = line.split_whitespace().filter_map(|word| {
+            let (name, bytes) = word.split_once(':')?;
+            let is_traffic = ["bytes_sent", "bytes_received"].contains(&name);
+            bytes.parse::<f64>().ok().filter(|_| is_traffic)
+        });
+        Some((line.split_whitespace().nth(3)?.to_owned(), counters.sum()))
+    };
+    Ok(text
+        .lines()
+        .filter(|line| line.contains(&owner))
+        .filter_map(connection)
+        .collect())
+}
