@@ -151,7 +151,11 @@ impl FakeMachine {
         let touched = !self.state.done.lock().unwrap().is_empty();
         let stays_unhealthy = self.state.behavior == FakeBehavior::Unhealthy && touched;
         let healthy = !stays_unhealthy && (requests > 0 || !touched);
-        if healthy && touched {
+        // A status request before this machine's own action races with the other machines' actions.
+        let prefix = format!("{} ", self.name);
+        let has_acted =
+            (self.state.done.lock().unwrap().iter()).any(|line| line.starts_with(&prefix));
+        if healthy && has_acted {
             self.record_action("well");
         }
         healthy
