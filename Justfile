@@ -239,7 +239,7 @@ e2e-extensions filter="": image qemu
     MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/crash
     MACHINED_EXTENSIONS="$PWD/target/test-extensions" just run-suite extensions {{ quote(filter) }}
 
-# ZFS through an upgrade and a rollback, and the drivers of real GPUs, with Secure Boot; has never run | root, QEMU | unknown
+# ZFS through an upgrade and a rollback, and the drivers of real GPUs, with Secure Boot | root, QEMU | 45 min
 [private]
 e2e-extensions-secure $FILTER="": binaries qemu nextest
     .ci/tool virt-firmware >/dev/null
