@@ -198,7 +198,7 @@ impl AuditLogInner {
         self.board.emit_event(
             "audit",
             record.object.as_deref().unwrap_or(&record.method),
-            message,
+            format!("{message} (from {})", record.remote),
         );
         let mut line = serde_json::to_vec(record)?;
         line.push(b'\n');

@@ -52,6 +52,12 @@ async fn audit_entry_is_written_as_one_json_line_and_published_as_an_event() {
     assert_eq!(lines[1]["result"], "Aborted: stale");
     let (events, _) = board.replay_events_and_subscribe(0);
     assert!(events.iter().all(|event| event.kind == "audit"));
+    // A machine has no shell, so operators can read only the events.
+    assert!(
+        events[0]
+            .message
+            .ends_with(": generation 7 (from 10.0.2.2:4711)")
+    );
     use std::os::unix::fs::PermissionsExt;
     assert_eq!(
         std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
