@@ -15,7 +15,7 @@ use crate::files;
 /// How many bytes are uploaded per message.
 pub const CHUNK_SIZE: usize = 1 << 20;
 
-/// How much is read of the manifest and of each key and signature file. Machines accept less.
+/// The size limit for the manifest and for each key and signature file. The agent's limit is lower.
 const MAX_METADATA_BYTES: u64 = 2 << 20;
 
 /// The offset and the length of a file in the archive, in bytes.

@@ -30,8 +30,8 @@ use crate::{files, output, time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a followed rollout may wait for workers before that counts as its end. Workers are unhealthy
-/// for a moment after the only control plane has rebooted.
+/// `--wait` exits when the rollout has been waiting for unavailable workers for this long. The delay is
+/// needed because workers are briefly unhealthy after the only control plane has rebooted.
 const WORKER_RECOVERY_TIME: Duration = Duration::from_secs(120);
 
 /// Runs a `rollout` subcommand: start, status, pause, resume or abort.

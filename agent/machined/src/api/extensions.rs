@@ -18,10 +18,10 @@ use super::audit::AuditRecord;
 use super::etcd::operations::UPLOAD_IDLE_TIMEOUT;
 use super::{ApiContext, peer_of};
 
-/// How many machines may download extensions at the same time. The others try again.
+/// The maximum number of concurrent extension downloads. Rejected machines retry later.
 const MAX_DOWNLOADS: usize = 8;
 
-/// How long one download may take, so that a stalled machine cannot keep its slot.
+/// The timeout for one download, so that a stalled client does not count against `MAX_DOWNLOADS` forever.
 const DOWNLOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// The maximum size of an extension's key list and signatures together.

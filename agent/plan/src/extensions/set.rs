@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StoredExtension;
 
-/// One build of each of a machine's extensions: IDs by name.
+/// Maps each extension's name to the ID of one build.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ExtensionSet(pub BTreeMap<String, String>);

@@ -24,7 +24,7 @@ const AGENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// The leader lists the nodes once a minute, so each measurement includes one such request.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// What the leader used in one minute of a rollout.
+/// The leader's CPU time and API traffic during one minute of a rollout.
 struct Usage {
     cpu_ms: f64,
     api_kilobytes: f64,

@@ -76,7 +76,7 @@ pub(super) struct ConfiguredMachine {
     pub(super) extensions: MachineExtensions,
 }
 
-/// How a machine's extensions compare with the cluster file's.
+/// The differences between a machine's extensions and the extensions in the cluster file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MachineExtensions {
     /// The level of the machine's OS. `None` if the machine was not asked, or supports no extensions.

@@ -160,7 +160,7 @@ impl MachineHandler {
             bundled.is_some_and(|bundled| bundled.kubernetes.contains(&minor)),
             "version {version} does not include {upgrade}, or is not a staged release"
         );
-        // As in other kubelet upgrades, an API server that does not respond is no reason to refuse.
+        // Skip the version skew check if no API server responds. The rollout leader enforces the skew too.
         match self.parts.control.cluster_minor().await {
             Some(cluster) if cluster < minor => bail!(
                 "{upgrade} would be newer than the cluster's API server {}",

@@ -99,7 +99,7 @@ pub(super) fn record_selected_set(
     else {
         return;
     };
-    // Without this, the next reboot would bring back the builds that the operator has rolled back.
+    // After a rollback, prefer the restored builds. Otherwise the next reboot would activate the newer builds again.
     let mut rolled_back_to = set.0.values().filter(|_| is_rollback);
     let preferred = rolled_back_to
         .try_for_each(|id| store.prefer(id))
