@@ -46,8 +46,8 @@ pub struct Node {
     etcd_history: etcd::memory::EtcdReconcilerState,
     locked_secrets: locked_secrets::UndecryptableSecretsScanner,
     pub(crate) operations: Arc<OperationStore>,
-    /// When the agent last restarted kubelet or replaced a static pod other than etcd, in Unix
-    /// seconds.
+    /// When the agent last restarted kubelet or replaced or removed a static pod other than etcd, in
+    /// Unix seconds.
     last_restart: AtomicI64,
 }
 

@@ -24,20 +24,27 @@ impl Node {
         self.last_restart.store(now_ms() / 1000, Ordering::Relaxed);
     }
 
+    /// Records a restart if `path`, which is about to change, is an existing static pod manifest.
+    fn record_restart_if_static_pod(&self, path: &str) {
+        // etcd's manifest is excluded, because the maintenance lock covers its restart.
+        let pod = path.starts_with(STATIC_POD_DIR) && !path.ends_with("/etcd.yaml");
+        if pod && files::probe_digest_and_mode(path).seen().is_some() {
+            self.record_restart();
+        }
+    }
+
     /// Executes one action. Succeeds if the machine is already in the state that the action
     /// produces.
     pub async fn execute(&self, entry: &ConfigEntry, action: &Action) -> Result<(), NodeError> {
         match action {
             Action::WriteFile { file } => {
-                // etcd's manifest is excluded, because the maintenance lock covers its restart.
-                let pod =
-                    file.path.starts_with(STATIC_POD_DIR) && !file.path.ends_with("/etcd.yaml");
-                if pod && files::probe_digest_and_mode(&file.path).seen().is_some() {
-                    self.record_restart();
-                }
+                self.record_restart_if_static_pod(&file.path);
                 files::write_atomically(file)
             }
-            Action::RemoveFile { path } => files::remove_if_present(path),
+            Action::RemoveFile { path } => {
+                self.record_restart_if_static_pod(path);
+                files::remove_if_present(path)
+            }
             Action::SetHostname { name } => facts::set_hostname(name),
             Action::RemoveLink { name } => links::remove_interface(&self.systemd, name).await,
             Action::IssueLeaf { leaf, .. } => {

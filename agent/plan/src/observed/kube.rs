@@ -17,6 +17,10 @@ pub struct ObservedKubernetes {
     /// The result of the local API server's `/readyz` check. `Absent` means that nothing is
     /// listening.
     pub api_server: Probe<()>,
+    /// Whether kubelet has yet to start a container for the API server's manifest on disk. An API
+    /// server that responds is then still the previous one.
+    #[serde(skip)]
+    pub api_server_pod_is_pending: bool,
     /// The Kubernetes Secrets that no encryption key in the config can decrypt. Checked only if the
     /// API server does not become ready.
     pub locked_secrets: Vec<String>,

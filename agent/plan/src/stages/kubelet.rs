@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use machine_config::Role;
 
-use super::context::StageContext;
+use super::context::{StageContext, plan_changed_file_writes};
 use super::etcd;
 use super::units::{
     is_unit_up_to_date, may_be_running, plan_unit_files_and_start, was_started_with_inputs,
@@ -20,12 +20,18 @@ use crate::verdict::Verdict;
 /// that still signs with that CA would otherwise cause a restart loop.
 const CERTIFICATE_RESTART_DELAY: Duration = Duration::from_secs(60);
 
+/// How long a kubelet restart waits for a restarted API server to become ready.
+const API_SERVER_RESTART_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 /// Plans the `kubelet` stage. If a restart resets the kubelet's exclusive CPU or memory
 /// assignments, the node is drained first, because pods would otherwise share those resources. The
 /// drain is skipped if the kubelet is not running, since nothing could stop the pods.
 pub(super) fn plan_kubelet_start_or_restart(ctx: &StageContext<'_>) -> Verdict {
     let restarts = |action: &Action| matches!(action, Action::RestartUnit { .. });
     match plan_kubelet_unit(ctx) {
+        Verdict::Act { actions } if must_wait_for_api_server(ctx, &actions) => Verdict::waiting(
+            "the kubelet will restart once the local API server has restarted and is ready",
+        ),
         Verdict::Act { mut actions }
             if ctx.observed.kube.kubelet_gives_anew && actions.iter().any(restarts) =>
         {
@@ -41,6 +47,27 @@ pub(super) fn plan_kubelet_start_or_restart(ctx: &StageContext<'_>) -> Verdict {
         }
         other => other,
     }
+}
+
+/// Whether a kubelet restart for new keys has to wait, because the kubelet's only API server is
+/// restarting too. A kubelet that starts without an API server reports its node as not Ready, and
+/// is slow to replace the static pods.
+///
+/// A restart for changed files never waits, because the API server may need that change.
+fn must_wait_for_api_server(ctx: &StageContext<'_>, actions: &[Action]) -> bool {
+    let (desired, kube) = (ctx.desired, &ctx.observed.kube);
+    let ([Action::RestartUnit { unit, .. }], Some(manifest)) = (actions, &desired.api_server)
+    else {
+        return false;
+    };
+    let state = ctx.observed.host.units.get(unit).and_then(Probe::seen);
+    let is_running =
+        state.is_some_and(|state| state.active_state == "active" && state.inputs.is_some());
+    let has_one_api_server = desired.kubelet_uses_local_api() || desired.control_planes.len() <= 1;
+    let will_restart = !plan_changed_file_writes(ctx.observed, [manifest]).is_empty();
+    let is_restarting = ctx.is_within_period_since(API_SERVER_RESTART_TIMEOUT, kube.renewed)
+        && (kube.api_server_pod_is_pending || kube.api_server.seen().is_none());
+    is_running && has_one_api_server && (will_restart || is_restarting)
 }
 
 fn plan_kubelet_unit(ctx: &StageContext<'_>) -> Verdict {

@@ -151,6 +151,10 @@ impl KubeProbeResults {
                 &self.api_server,
             ),
             api_server: self.api_server,
+            api_server_pod_is_pending: desired.api_server.as_ref().is_some_and(|manifest| {
+                let (logs, hostname) = (desired.pod_logs_dir(), &desired.hostname);
+                !pods::has_static_pod_started(logs, "kube-apiserver", hostname, &manifest.path)
+            }),
             endpoint: self.endpoint,
             cluster_minor: self.minors.0,
             api_server_minor: self.minors.1,

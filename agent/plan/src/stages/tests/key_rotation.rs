@@ -63,11 +63,50 @@ fn kubeconfig_with_other_cas_is_reissued_and_the_api_server_keeps_its_former_nam
 fn kubelet_with_an_outdated_certificate_restarts_at_most_once_a_minute() {
     let desired = desired();
     let mut observed = running(&desired);
+    observed.kube.api_server = Probe::Seen(());
     observed.kube.outdated_kubelet_certificates.serving = true;
     observed.kube.renewed = NOW - 10;
     assert!(kubelet_waits(&desired, &observed));
     observed.kube.renewed = NOW - 60;
     assert!(kubelet_restarts(&desired, &observed));
+}
+
+#[test]
+fn kubelet_restarts_for_new_keys_only_after_its_api_server() {
+    let mut desired = desired();
+    let mut observed = running(&desired);
+    observed.kube.api_server = Probe::Seen(());
+    let kubelet = desired.kubelet.as_mut().unwrap();
+    kubelet.inputs.push_str(" with new keys");
+    let kubelet_config = kubelet.files[0].path.clone();
+    let manifest = desired.api_server.as_mut().unwrap();
+    *manifest = crate::render::with_new_uid_to_force_restart(manifest, "new keys");
+    let file = manifest.clone();
+    assert!(kubelet_waits(&desired, &observed));
+
+    // The previous API server still responds for a moment.
+    execute(&desired, &mut observed, &Action::WriteFile { file });
+    observed.kube.renewed = NOW;
+    observed.kube.api_server_pod_is_pending = true;
+    assert!(kubelet_waits(&desired, &observed));
+    observed.kube.api_server_pod_is_pending = false;
+    observed.kube.api_server = Probe::Absent;
+    assert!(kubelet_waits(&desired, &observed));
+
+    let restarts_if = |change: &dyn Fn(&mut ObservedState)| {
+        let mut changed = observed.clone();
+        change(&mut changed);
+        let actions = actions(Stage::Kubelet, &desired, &changed);
+        matches!(actions.last(), Some(Action::RestartUnit { .. }))
+    };
+    assert!(restarts_if(&|now| now.kube.api_server = Probe::Seen(())));
+    assert!(restarts_if(&|now| now.kube.renewed = NOW - 15 * 60));
+    assert!(restarts_if(
+        &|now| now.host.units = fresh(&desired).host.units
+    ));
+    assert!(restarts_if(&|now| {
+        now.host.files.insert(kubelet_config.clone(), Probe::Absent);
+    }));
 }
 
 #[test]
