@@ -31,6 +31,7 @@ pub async fn monitor_api_server_readiness() -> anyhow::Result<()> {
     let mut latency = LatencyEstimate::new(options.timeout);
     let mut debounce = ReadinessDebounce::default();
     let mut notified_systemd = false;
+    let mut woke_early = false;
     loop {
         if let Ok(new) = ReadyzOptions::read()
             && new != options
@@ -61,7 +62,22 @@ pub async fn monitor_api_server_readiness() -> anyhow::Result<()> {
         }
         // The error is ignored, because there is no notification socket outside systemd.
         let _ = sd_notify::notify(&states);
-        tokio::time::sleep(options.interval).await;
+        // Waking early only every other time keeps a server that closes each connection from being
+        // checked in a busy loop.
+        let watched = client.as_ref().filter(|_| ready && !woke_early);
+        woke_early = wait_for_next_check(options.interval, watched).await;
+    }
+}
+
+/// Sleeps for `interval`, or until a connection of `client` closes, so that an API server's exit is
+/// noticed at once. Returns whether a connection closed.
+async fn wait_for_next_check(interval: Duration, client: Option<&KubeClient>) -> bool {
+    match client {
+        Some(client) => timeout(interval, client.connection_closed()).await.is_ok(),
+        None => {
+            tokio::time::sleep(interval).await;
+            false
+        }
     }
 }
 

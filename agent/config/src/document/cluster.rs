@@ -107,7 +107,7 @@ fn router_id() -> u32 {
 }
 
 fn advert_interval() -> u32 {
-    100
+    60
 }
 
 /// The cluster's address ranges and domain.

@@ -85,6 +85,21 @@ async fn refused_connections_do_not_change_the_response_time_estimate() {
     assert_eq!(pace.0, before);
 }
 
+#[tokio::test]
+async fn closed_connection_starts_the_next_check_at_once() {
+    let api = ApiServer::start(|_| (200, serde_json::Value::Null)).await;
+    let client = api.client();
+    client.check_get_succeeds("/readyz").await.unwrap();
+    assert!(!wait_for_next_check(Duration::from_millis(20), Some(&client)).await);
+
+    let waiting = timeout(
+        Duration::from_secs(60),
+        wait_for_next_check(LONG_TIMEOUT, Some(&client)),
+    );
+    let (woke_early, ()) = tokio::join!(biased; waiting, async { api.hang_up() });
+    assert!(woke_early.unwrap());
+}
+
 #[test]
 fn hang_timeout_adapts_to_measured_response_times() {
     let settings = ReadyzOptions {

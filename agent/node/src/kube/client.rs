@@ -114,6 +114,11 @@ impl KubeClient {
         self.execute(Method::GET, path, None).await.map(drop)
     }
 
+    /// Waits until the next of this client's connections closes, as all do when the API server exits.
+    pub async fn connection_closed(&self) {
+        self.0.connector.connection_closed().await;
+    }
+
     /// Sends a PATCH request of the given type.
     pub async fn patch(&self, path: &str, patch: PatchType, body: &Value) -> Result<(), KubeError> {
         let kind = match patch {

@@ -15,6 +15,7 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio_rustls::TlsConnector;
 
 use super::error::KubeError;
@@ -39,6 +40,7 @@ pub struct ApiServerConnector {
     port: u16,
     name: ServerName<'static>,
     tls: TlsConnector,
+    closed: Arc<Notify>,
 }
 
 /// A TLS client certificate and its private key.
@@ -68,6 +70,7 @@ impl ApiServerConnector {
             port,
             name,
             tls: TlsConnector::from(Arc::new(config)),
+            closed: Arc::default(),
         })
     }
 
@@ -103,11 +106,18 @@ impl ApiServerConnector {
             }
         };
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let closed = Arc::clone(&self.closed);
         tokio::spawn(async move {
             // The sender receives any connection error.
             let _ = connection.await;
+            closed.notify_waiters();
         });
         Ok(sender)
+    }
+
+    /// Waits until the next of this connector's connections closes.
+    pub async fn connection_closed(&self) {
+        self.closed.notified().await;
     }
 }
 

@@ -17,9 +17,20 @@ pub const READYZ_ENV_FILE: &str = "/etc/keepalived/readyz.env";
 /// unit creates the directory.
 pub const READYZ_RESULT_FILE: &str = "/run/machined-readyz/unready";
 
-/// How long the readiness watcher waits for an API server that does not respond, in VRRP
-/// advertisement intervals.
+/// The shortest interval of the readiness watcher, which otherwise follows the VRRP advertisement
+/// interval. The watcher's timeouts are multiples of its interval, and a busy API server would miss
+/// shorter ones.
+const MIN_READYZ_INTERVAL_MILLISECONDS: u32 = 100;
+
+/// How long the readiness watcher waits for an API server that does not respond, in check intervals.
 const READYZ_TIMEOUT_INTERVALS: u32 = 10;
+
+/// The highest VRRP priority below 255, which is reserved for the owner of an address.
+const HIGHEST_PRIORITY: usize = 254;
+
+/// The difference between two control planes' VRRP priorities. Their takeovers are then an eighth of
+/// an advertisement interval apart.
+const PRIORITY_STEP: usize = 32;
 
 /// The maximum TTL. Every router decrements the TTL, so a packet with this value was not forwarded.
 pub(super) const UNFORWARDED_TTL: u8 = 255;
@@ -33,7 +44,9 @@ pub fn keepalived_files(config: &MachineConfig, facts: &HostFacts) -> Option<Vec
     let same_family = virtual_ip.address.is_ipv4() == facts.node_ip.is_ipv4();
     (config.role().is_control_plane() && same_family).then(|| {
         let text = config_text(virtual_ip, config, facts, interface);
-        let interval = virtual_ip.advert_interval_milliseconds;
+        let interval = virtual_ip
+            .advert_interval_milliseconds
+            .max(MIN_READYZ_INTERVAL_MILLISECONDS);
         let readyz = format!(
             "READYZ_SERVER={}\nREADYZ_INTERVAL_MILLISECONDS={interval}\n\
              READYZ_PATIENCE_MILLISECONDS={}\n",
@@ -60,10 +73,20 @@ pub(super) fn vrrp_peers(config: &MachineConfig, facts: &HostFacts) -> BTreeSet<
     others.copied().collect()
 }
 
+/// Returns this machine's VRRP priority, which is higher for a higher address.
+///
+/// The priority sets how long a machine waits before it replaces a lost holder. With equal
+/// priorities, all machines would take the virtual IP at once, and clients might learn the hardware
+/// address of a machine that then gives it up.
+fn vrrp_priority(own: IpAddr, peers: &BTreeSet<IpAddr>) -> usize {
+    let rank = peers.iter().filter(|peer| **peer > own).count();
+    // Priority 0 would mean that the machine resigns.
+    HIGHEST_PRIORITY.saturating_sub(rank * PRIORITY_STEP).max(1)
+}
+
 /// Renders `keepalived.conf`.
 ///
-/// - All machines have the same priority and none preempts, so the address moves only when its
-///   holder cannot serve.
+/// - No machine preempts, so the address moves only when its holder cannot serve.
 /// - Peers are listed explicitly to avoid multicast. With no peers, keepalived would fall back to
 ///   multicast and disturb other VRRP groups on the link. A machine without peers therefore lists
 ///   itself, so that nothing leaves the machine.
@@ -80,6 +103,7 @@ fn config_text(
 ) -> String {
     let own = facts.node_ip;
     let mut peers = vrrp_peers(config, facts);
+    let priority = vrrp_priority(own, &peers);
     if peers.is_empty() {
         peers.insert(own);
     }
@@ -114,7 +138,7 @@ vrrp_instance kube-apiserver {{
     nopreempt
     interface {interface}
     virtual_router_id {id}
-    priority 100
+    priority {priority}
     advert_int {seconds}
     unicast_src_ip {own}
     unicast_ttl {UNFORWARDED_TTL}
@@ -133,4 +157,23 @@ vrrp_instance kube-apiserver {{
         address = virtual_ip.address,
         second = second.unwrap_or_default(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn priorities(machines: u8) -> Vec<usize> {
+        let all = (1..=machines).map(|last| IpAddr::from([192, 0, 2, last]));
+        let priority = |own| vrrp_priority(own, &all.clone().filter(|ip| *ip != own).collect());
+        all.clone().map(priority).collect()
+    }
+
+    #[test]
+    fn up_to_nine_control_planes_have_different_priorities() {
+        assert_eq!(priorities(1), [254]);
+        assert_eq!(priorities(3), [190, 222, 254]);
+        assert!(priorities(9).is_sorted_by(|lower, higher| lower < higher));
+        assert!(priorities(100).iter().all(|one| (1..=254).contains(one)));
+    }
 }
