@@ -301,6 +301,10 @@ async fn worker_stores_the_kubelet_of_an_os_upgrade_until_a_later_request_withdr
     ] {
         assert!(upgrade(&worker, minor).await.unwrap_err().contains(refusal));
     }
+    *worker.control.cluster_minor.lock().unwrap() = Some(35);
+    let too_new = upgrade(&worker, 36).await.unwrap_err();
+    assert!(too_new.contains("newer than the cluster's API server"));
+    *worker.control.cluster_minor.lock().unwrap() = Some(36);
     assert_eq!(upgrade(&worker, 36).await, Ok(Some(36)));
     assert_eq!(desired(&worker).await, [35]);
     assert_eq!(upgrade(&worker, 0).await, Ok(None));
