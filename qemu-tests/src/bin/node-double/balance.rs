@@ -1,6 +1,7 @@
 //! Mocks an external load balancer. It forwards TCP connections from one address to the control
 //! planes, and prefers those whose API server is ready (docs/operations/endpoint.md).
 
+use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -24,14 +25,36 @@ const READINESS_INTERVAL: Duration = Duration::from_millis(250);
 struct Server {
     ip: IpAddr,
     ready: AtomicBool,
+    /// The number of this server's last successful check, counted across all servers, or 0.
+    last_passed: AtomicUsize,
+}
+
+impl Server {
+    fn new(ip: IpAddr) -> Self {
+        let (ready, last_passed) = Default::default();
+        Self {
+            ip,
+            ready,
+            last_passed,
+        }
+    }
+
+    fn record_check(&self, ready: bool) {
+        static PASSED: AtomicUsize = AtomicUsize::new(1);
+        if ready {
+            let number = PASSED.fetch_add(1, Ordering::Relaxed);
+            self.last_passed.store(number, Ordering::Relaxed);
+        }
+        if self.ready.swap(ready, Ordering::Relaxed) != ready {
+            let state = if ready { "ready" } else { "not ready" };
+            eprintln!("load balancer: the API server at {} is {state}", self.ip);
+        }
+    }
 }
 
 pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::process::ExitCode> {
     let at: IpAddr = at.parse().context("invalid listen address")?;
-    let to = to.split(',').map(|ip| {
-        let (ip, ready) = (ip.parse()?, AtomicBool::new(false));
-        Ok::<_, std::net::AddrParseError>(Server { ip, ready })
-    });
+    let to = to.split(',').map(|ip| ip.parse().map(Server::new));
     let to: Arc<[Server]> = to.collect::<Result<_, _>>().context("addresses")?;
     for index in 0..to.len() {
         tokio::spawn(poll_readiness(Arc::clone(&to), index));
@@ -69,33 +92,41 @@ async fn poll_readiness(to: Arc<[Server]>, index: usize) {
             .kill_on_drop(true)
             .status();
         let ready = curl.await.is_ok_and(|status| status.success());
-        server.ready.store(ready, Ordering::Relaxed);
+        server.record_check(ready);
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
 }
 
-async fn serve(mut client: TcpStream, port: u16, all: &[Server], cursor: &AtomicUsize) {
-    // If no backend is ready, as before bootstrap, try all of them.
+/// Returns the servers to try for a new connection, in order. Ready servers take turns.
+///
+/// If none is ready, the server that was ready last comes first. On a busy host, a working server
+/// can miss a check, while a server that has just started would answer 403 to everyone.
+fn candidates(all: &[Server], turn: usize) -> Vec<IpAddr> {
     let ready = |server: &&Server| server.ready.load(Ordering::Relaxed);
-    let to: Vec<_> = if all.iter().any(|server| ready(&server)) {
-        all.iter().filter(ready).collect()
-    } else {
-        all.iter().collect()
-    };
-    for _ in &to {
-        // Skip past a backend that fails, so that an unreachable one costs a single timeout instead
-        // of one on every round.
-        let next = cursor.load(Ordering::Relaxed);
-        let address = SocketAddr::new(to[next % to.len()].ip, port);
-        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
+    let mut to: Vec<_> = all.iter().filter(ready).collect();
+    let none_ready = to.is_empty();
+    if none_ready {
+        to.extend(all);
+    }
+    let first = turn % to.len().max(1);
+    to.rotate_left(first);
+    if none_ready {
+        to.sort_by_cached_key(|server| Reverse(server.last_passed.load(Ordering::Relaxed)));
+    }
+    to.iter().map(|server| server.ip).collect()
+}
+
+async fn serve(mut client: TcpStream, port: u16, all: &[Server], cursor: &AtomicUsize) {
+    for ip in candidates(all, cursor.fetch_add(1, Ordering::Relaxed)) {
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((ip, port)));
         if let Ok(Ok(mut server)) = connecting.await {
-            cursor.fetch_add(1, Ordering::Relaxed);
             if enable_keepalive(&server).is_ok() {
                 let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
             }
             return;
         }
-        let _ = cursor.compare_exchange(next, next + 1, Ordering::Relaxed, Ordering::Relaxed);
+        // Skip past a backend that fails, so that the next connection does not start with it.
+        cursor.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -105,4 +136,25 @@ fn enable_keepalive(server: &TcpStream) -> anyhow::Result<()> {
     sockopt::set_tcp_keepidle(server, DEAD_PEER_TIMEOUT)?;
     sockopt::set_tcp_keepintvl(server, Duration::from_secs(1))?;
     Ok(sockopt::set_tcp_keepcnt(server, 3)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_that_missed_a_check_comes_before_a_server_that_is_starting() {
+        let all = [1, 2].map(|last| Server::new([192, 0, 2, last].into()));
+        let [starting, working] = &all;
+        let firsts = || [0, 1].map(|turn| candidates(&all, turn)[0]);
+        assert_eq!(firsts(), [starting.ip, working.ip]);
+        starting.record_check(true);
+        working.record_check(true);
+        assert_eq!(firsts(), [starting.ip, working.ip]);
+        starting.record_check(false);
+        working.record_check(true);
+        assert_eq!(candidates(&all, 0), [working.ip]);
+        working.record_check(false);
+        assert_eq!(firsts(), [working.ip, working.ip]);
+    }
 }
