@@ -23,10 +23,15 @@ pub(crate) fn init_from_env() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns whether this node's clock can be shifted.
+pub(crate) fn is_shifted() -> bool {
+    SHIFT_ENABLED.load(Ordering::Relaxed)
+}
+
 /// Builds a command for `program`. After spawning the command, call [`resume`] to let the process
 /// run.
 pub(crate) fn command(program: &str) -> std::process::Command {
-    if SHIFT_ENABLED.load(Ordering::Relaxed) {
+    if is_shifted() {
         clock::command(DOUBLE, program)
     } else {
         std::process::Command::new(program)
@@ -36,9 +41,7 @@ pub(crate) fn command(program: &str) -> std::process::Command {
 /// Lets a spawned process run with the node's clock offset.
 pub(crate) fn resume(pid: Option<u32>) -> anyhow::Result<()> {
     match pid {
-        Some(pid) if SHIFT_ENABLED.load(Ordering::Relaxed) => {
-            clock::resume(pid, OFFSET_SECONDS.load(Ordering::Relaxed))
-        }
+        Some(pid) if is_shifted() => clock::resume(pid, OFFSET_SECONDS.load(Ordering::Relaxed)),
         _ => Ok(()),
     }
 }

@@ -22,6 +22,8 @@ struct Service {
     unit: &'static str,
     program: &'static str,
     arguments: &'static [&'static str],
+    /// A command that runs the program with the CPU priority of its unit file, or nothing.
+    scheduling: &'static [&'static str],
     environment: Option<&'static str>,
     folder: &'static str,
     reload: Signal,
@@ -37,6 +39,7 @@ const SERVICES: [Service; 4] = [
         unit: "etcd.service",
         program: "etcd",
         arguments: &[ARGUMENTS],
+        scheduling: &[],
         environment: Some("/etc/etcd/etcd.env"),
         folder: "/var/lib/etcd",
         reload: Signal::TERM,
@@ -46,6 +49,7 @@ const SERVICES: [Service; 4] = [
         unit: "haproxy.service",
         program: "/usr/sbin/haproxy",
         arguments: &["-W", "-f", "/etc/haproxy/haproxy.cfg"],
+        scheduling: &[],
         environment: None,
         folder: "/run/haproxy",
         reload: Signal::USR2,
@@ -55,6 +59,7 @@ const SERVICES: [Service; 4] = [
         unit: "machined-readyz.service",
         program: "/opt/machined",
         arguments: &["readyz"],
+        scheduling: &["/usr/bin/nice", "--adjustment=-10"],
         environment: Some("/etc/keepalived/readyz.env"),
         folder: "/run/machined-readyz",
         reload: Signal::TERM,
@@ -71,6 +76,7 @@ const SERVICES: [Service; 4] = [
             "--pid=/run/keepalived/keepalived.pid",
             "--vrrp_pid=/run/keepalived/vrrp.pid",
         ],
+        scheduling: &["/usr/bin/chrt", "--rr", "10"],
         environment: None,
         folder: "/run/keepalived",
         reload: Signal::HUP,
@@ -184,7 +190,15 @@ fn spawn(service: &Service) -> anyhow::Result<Child> {
     } else {
         crate::image::resolve_in_path(service.program, &variables)
     };
-    let mut command = Command::from(clock::command(&program));
+    // A shifted clock does not survive the second `exec` of a wrapper.
+    let mut command = match service.scheduling {
+        [wrapper, options @ ..] if !clock::is_shifted() => {
+            let mut command = Command::new(wrapper);
+            command.args(options).arg(&program);
+            command
+        }
+        _ => Command::from(clock::command(&program)),
+    };
     command
         .env_clear()
         .env("PATH", "/usr/sbin:/usr/bin")
