@@ -3,6 +3,8 @@
 //! It runs as a separate process, so that the virtual IP follows readiness even while the agent is
 //! down. The result is written to a file that keepalived tracks, in which 0 means ready.
 
+mod cpu;
+
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,6 +15,12 @@ use machine_node::kube::{ApiServerConnector, KubeClient, KubeError};
 use machine_node::paths::SHUTDOWN_MARKER_FILE;
 use machine_plan::render::{PKI_DIR, READYZ_ENV_FILE, READYZ_RESULT_FILE};
 use tokio::time::{Instant, timeout};
+
+use self::cpu::{CpuMeter, IdleTimeSource};
+
+/// How long an API server may take to respond while the machine's CPUs are saturated. Moving the
+/// virtual IP would break its connections, and bring the same load to the next machine.
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of the readiness check. They are reread from the unit's environment file, because
 /// keepalived applies changes without a restart.
@@ -45,8 +53,14 @@ pub async fn monitor_api_server_readiness() -> anyhow::Result<()> {
             _ => options.timeout,
         };
         let ready = !Path::new(SHUTDOWN_MARKER_FILE).exists() && {
-            let readiness =
-                probe_readiness(&options, &mut client, &mut latency, hang_timeout).await;
+            let readiness = probe_readiness(
+                &options,
+                &mut client,
+                &mut latency,
+                hang_timeout,
+                cpu::idle_time,
+            )
+            .await;
             debounce.is_ready(readiness, reported == Some(true), &options)
         };
         if reported != Some(ready) {
@@ -168,12 +182,14 @@ impl LatencyEstimate {
 /// Sends one `/readyz` request, reusing the previous connection while it works.
 ///
 /// `/readyz` also checks etcd and may be slow. After `hang_timeout`, a liveness request is sent
-/// too. If that also takes longer than `hang_timeout`, the server counts as unreachable.
+/// too. If that also takes longer than `hang_timeout`, the server counts as unreachable, unless
+/// the CPUs are saturated.
 async fn probe_readiness(
     options: &ReadyzOptions,
     cached_client: &mut Option<KubeClient>,
     latency: &mut LatencyEstimate,
     hang_timeout: Duration,
+    idle_time: IdleTimeSource,
 ) -> Readiness {
     if cached_client.is_none() {
         *cached_client = client(options.server);
@@ -182,16 +198,20 @@ async fn probe_readiness(
         return Readiness::Unreachable;
     };
     let started = Instant::now();
+    let cpus = CpuMeter::start(idle_time);
     let request = client.check_get_succeeds("/readyz");
     tokio::pin!(request);
-    let response = match timeout(hang_timeout, &mut request).await {
+    let mut response = match timeout(hang_timeout, &mut request).await {
         Ok(response) => Some(response),
         Err(_) if hang_timeout < options.timeout && is_responsive(&client, hang_timeout).await => {
             let left = options.timeout.saturating_sub(started.elapsed());
-            timeout(left, request).await.ok()
+            timeout(left, &mut request).await.ok()
         }
         Err(_) => None,
     };
+    while response.is_none() && started.elapsed() < OVERLOAD_TIMEOUT && cpus.is_saturated() {
+        response = timeout(options.interval, &mut request).await.ok();
+    }
     // A refused connection fails fast, which says nothing about the server's response time.
     if matches!(response, Some(Ok(()) | Err(KubeError::Refused { .. }))) {
         latency.record(started.elapsed());

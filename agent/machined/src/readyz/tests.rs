@@ -41,7 +41,7 @@ async fn check_slow_server() -> Readiness {
     let mut pace = LatencyEstimate(Duration::from_millis(5));
     let (settings, mut client) = (test_settings(), Some(api.client()));
     let hang_timeout = pace.hang_timeout(&settings);
-    let request = probe_readiness(&settings, &mut client, &mut pace, hang_timeout);
+    let request = probe_readiness(&settings, &mut client, &mut pace, hang_timeout, || None);
     let readiness = timeout(Duration::from_secs(60), request).await.unwrap();
     assert_eq!(api.requests(), ["GET /readyz", "GET /version"]);
     readiness
@@ -60,12 +60,36 @@ async fn slow_api_server_that_answers_version_is_ready_but_a_hung_one_is_unreach
     let (mut connection, mut pace) = (Some(client), LatencyEstimate(Duration::from_millis(5)));
     let settings = test_settings();
     let hang_timeout = pace.hang_timeout(&settings);
-    let request = probe_readiness(&settings, &mut connection, &mut pace, hang_timeout);
+    let request = probe_readiness(&settings, &mut connection, &mut pace, hang_timeout, || None);
     let readiness = timeout(Duration::from_secs(60), request).await;
     assert_eq!(readiness.unwrap(), Readiness::Unreachable);
     assert!(connection.is_none());
     // An unanswered request does not affect the response time estimate.
     assert_eq!(pace.0, Duration::from_millis(5));
+}
+
+#[tokio::test]
+async fn api_server_on_saturated_cpus_gets_more_time_but_not_forever() {
+    let check = async |delay: Duration, idle_time: IdleTimeSource| {
+        let api = ApiServer::start_with(move |_| {
+            let late = async move {
+                tokio::time::sleep(delay).await;
+                Bytes::from("ok")
+            };
+            (200, stream::once(late).boxed())
+        })
+        .await;
+        let (settings, mut client) = (test_settings(), Some(api.client()));
+        let (mut pace, wait) = (LatencyEstimate(Duration::ZERO), Duration::from_millis(20));
+        probe_readiness(&settings, &mut client, &mut pace, wait, idle_time).await
+    };
+    let (slow, never_idle) = (Duration::from_secs(1), || Some(Duration::ZERO));
+    assert_eq!(check(slow, || None).await, Readiness::Unreachable);
+    assert_eq!(check(slow, never_idle).await, Readiness::Ready);
+    assert_eq!(
+        check(LONG_TIMEOUT, never_idle).await,
+        Readiness::Unreachable
+    );
 }
 
 #[tokio::test]
@@ -78,8 +102,14 @@ async fn refused_connections_do_not_change_the_response_time_estimate() {
     let before = pace.0;
     for _ in 0..10 {
         let mut connection = Some(api.client_at(port));
-        let readiness =
-            probe_readiness(&settings, &mut connection, &mut pace, settings.timeout).await;
+        let readiness = probe_readiness(
+            &settings,
+            &mut connection,
+            &mut pace,
+            settings.timeout,
+            || None,
+        )
+        .await;
         assert_eq!(readiness, Readiness::Unreachable);
     }
     assert_eq!(pace.0, before);
