@@ -11,7 +11,7 @@ export MACHINED_BINARY MACHINECTL IMAGE_SCRIPTS=$here MACHINED=$MACHINED_BINARY
 "$here/../.ci/setup" tests
 # Only parts that boot machines, or weigh one, need the image.
 for part in "${@:-ready}"; do
-    case $part in ready | boot | encryption | sizes)
+    case $part in ready | boot | encryption | upgrade | sizes)
         need_packages binutils erofs-utils zstd
         need_qemu
         MACHINED_IMAGE=$("$here/build.sh")
@@ -20,6 +20,10 @@ for part in "${@:-ready}"; do
         ;;
     esac
 done
+if [[ " ${*:-upgrade} " == *" upgrade "* ]]; then
+    export MACHINED_RELEASES=$here/../target/releases-bench
+    MACHINED_VERSION=0.0.1 "$here/release.sh" "$MACHINED_RELEASES/0.0.1.release"
+fi
 export STORY_LOGS=$cache_root/bench
 mkdir -p "$STORY_LOGS"
 # However it ends, the disks go; consoles and files of what failed stay. Machines end with the bench by themselves.

@@ -20,6 +20,9 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// servers again.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 
+/// The target for the longest time without a response after a fault.
+const MAX_GAP_SECONDS: f64 = 0.3;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
     Ours,
@@ -92,15 +95,18 @@ fn add_rows(results: &[[Vec<LoadStats>; 2]; 4], table: &mut Table) {
     for (place, (fault, name)) in FAULTS.into_iter().enumerate() {
         let [ours, peer] = each(place, |stats| stats.gap);
         let [failed, peers_failed] = each(place, failed_requests);
-        if matches!(fault, Fault::Reboot) {
-            let figure = format!("endpoint, {name}: requests failed");
-            table.compare_worst(&figure, "", &failed, &peers_failed, 0.0);
-            table.compare_without_target(&format!("endpoint, {name}: gap"), "s", &ours, &peer);
+        let (gap_row, failed_row) = (
+            format!("endpoint, {name}: gap"),
+            format!("endpoint, {name}: requests failed"),
+        );
+        let allowed_failures = if matches!(fault, Fault::Reboot) {
+            table.compare_without_target(&gap_row, "s", &ours, &peer);
+            0.0
         } else {
-            table.compare_worst(&format!("endpoint, {name}: gap"), "s", &ours, &peer, 1.0);
-            let figure = format!("endpoint, {name}: requests failed");
-            table.compare_without_target(&figure, "", &failed, &peers_failed);
-        }
+            table.compare_worst(&gap_row, "s", &ours, &peer, MAX_GAP_SECONDS);
+            peers_failed.iter().copied().fold(0.0, f64::max)
+        };
+        table.compare_worst(&failed_row, "", &failed, &peers_failed, allowed_failures);
     }
 }
 

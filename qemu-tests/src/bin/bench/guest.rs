@@ -110,8 +110,9 @@ fn watch_until_ready(
     }
 }
 
-// The API server serializes a condition's status directly after its type.
-fn is_ready(node: &str) -> bool {
+/// Returns whether the JSON text of a Node has the condition Ready.
+pub fn is_ready(node: &str) -> bool {
+    // The API server serializes a condition's status directly after its type.
     let compact: String = node.split_whitespace().collect();
     let conditions = compact.split(r#""type":"Ready","status":""#).nth(1);
     conditions.is_some_and(|rest| rest.starts_with("True"))

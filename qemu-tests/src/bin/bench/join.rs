@@ -27,7 +27,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let figure = "the same: host CPU utilization";
     table.compare_without_target(figure, "", &three.busy, &one.busy);
     let figure = "three control planes at once | kubeadm init and two joins, 3 Ready";
-    table.compare(figure, "s", &three.seconds, &peer.seconds, 0.4);
+    table.compare(figure, "s", &three.seconds, &peer.seconds, 0.1);
     let figure = "the same: host CPU time";
     table.compare_without_target(figure, "s", &three.cpu_seconds, &peer.cpu_seconds);
     Ok(())

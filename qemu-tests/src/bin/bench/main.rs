@@ -25,6 +25,7 @@ mod rollout;
 mod settings;
 mod table;
 mod traffic;
+mod upgrade;
 mod vitals;
 
 use anyhow::Context;
@@ -53,6 +54,9 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     if settings.wants("encryption") {
         encryption::compare(settings, table)?;
+    }
+    if settings.wants("upgrade") {
+        upgrade::compare(settings, table)?;
     }
     let parts: [(&str, Part); 8] = [
         ("join", join::compare),
@@ -100,7 +104,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         "s",
         &each(|round| round.ready),
         &usable,
-        0.45,
+        0.4,
     );
     table.compare_without_target(
         "config accepted to node Ready | kubeadm init started to node Ready",
@@ -119,7 +123,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         "MiB",
         &each(|round| round.memory),
         &theirs(|round| round.memory),
-        0.9,
+        0.8,
     );
     if let Some(first) = ours.first() {
         first.agent.add_rows(table);

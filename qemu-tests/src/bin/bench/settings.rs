@@ -6,10 +6,11 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 13] = [
+const PARTS: [&str; 14] = [
     "ready",
     "boot",
     "encryption",
+    "upgrade",
     "join",
     "learner",
     "load",

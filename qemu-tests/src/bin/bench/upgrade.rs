@@ -1,0 +1,81 @@
+//! Compares a node's downtime in an OS upgrade with its downtime in a plain reboot.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use qemu_tests::{
+    Deadline, Server, TestDir, UPGRADE_TIMEOUT, boot_upgradable, machinectl, ready_kubeconfig,
+    release, run_quietly, wait_until_settled,
+};
+
+use crate::guest::is_ready;
+use crate::settings::Settings;
+use crate::table::Table;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Reboots and then upgrades a one-node cluster, once per round.
+pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
+    let (mut upgrades, mut reboots) = (Vec::new(), Vec::new());
+    for round in 1..=settings.rounds {
+        let test_dir = TestDir::new("bench-upgrade")?;
+        let home = test_dir.path();
+        let server = Server {
+            instruction_clock: true,
+            ..Server::default()
+        };
+        let (machine, node, _) = boot_upgradable(&settings.image()?, &test_dir, server)?;
+        machinectl(home, &["bootstrap", "-n", &node], 60)?;
+        wait_until_settled(home, &node)?;
+        let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
+
+        reboots.push(downtime(home, &kubeconfig, &["reboot", "-n", &node])?);
+        wait_until_settled(home, &node)?;
+        let upgrade = ["upgrade", &release("0.0.1")?, "-n", &node];
+        upgrades.push(downtime(home, &kubeconfig, &upgrade)?);
+        eprintln!("bench: round {round}: upgrades {upgrades:.1?}, reboots {reboots:.1?}");
+        machine.cut_power();
+        test_dir.done();
+    }
+    let figure = "node downtime in an upgrade | in a plain reboot";
+    table.compare(figure, "s", &upgrades, &reboots, 1.05);
+    Ok(())
+}
+
+/// Runs a machinectl command that reboots the node. Returns the seconds of host time from the last
+/// sight of the Ready node in the old boot to the first sight of it in the new boot.
+fn downtime(home: &Path, kubeconfig: &Path, command: &[&str]) -> anyhow::Result<f64> {
+    let deadline = Deadline::new(UPGRADE_TIMEOUT, "the node to be Ready in a new boot");
+    let next_sight = || loop {
+        std::thread::sleep(POLL_INTERVAL);
+        if let Some(boot) = boot_id_if_ready(kubeconfig, &deadline)? {
+            return anyhow::Ok((boot, Instant::now()));
+        }
+    };
+    let (old_boot, mut last_seen) = next_sight()?;
+    std::thread::scope(|scope| {
+        let rebooting = scope.spawn(|| machinectl(home, command, UPGRADE_TIMEOUT));
+        let back = loop {
+            match next_sight()? {
+                (boot, at) if boot == old_boot => last_seen = at,
+                (_, at) => break at,
+            }
+        };
+        rebooting
+            .join()
+            .map_err(|_| anyhow!("the thread that ran machinectl panicked"))??;
+        Ok((back - last_seen).as_secs_f64())
+    })
+}
+
+/// Returns the node's boot ID if the API server responds and the node is Ready.
+fn boot_id_if_ready(kubeconfig: &Path, deadline: &Deadline) -> anyhow::Result<Option<String>> {
+    // Use `--raw`, because otherwise kubectl first runs API discovery.
+    let get = ["--request-timeout=5s", "get", "--raw", "/api/v1/nodes/cp1"];
+    let env = [("KUBECONFIG", kubeconfig)];
+    let text = run_quietly(Path::new("kubectl"), &get, &env, deadline)?.stdout;
+    let node: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    let boot_id = node["status"]["nodeInfo"]["bootID"].as_str();
+    Ok(boot_id.filter(|_| is_ready(&text)).map(str::to_owned))
+}
