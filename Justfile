@@ -110,7 +110,7 @@ macos: setup
 outdated image=(cache / "current-image"):
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot encryption join learner load endpoint balancer agents look rollout secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents look rollout secrets sizes.
 [group('more checks')]
 bench *parts: release
     image/bench.sh target/release/machined target/release/machinectl {{ parts }}
@@ -225,6 +225,13 @@ e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) se
 # three control planes and a worker: lost machines, and an upgrade under requests | QEMU, 18 GB of RAM | over 2 h
 [private]
 e2e-ha filter="": test-images (run-suite "stories-ha" filter)
+
+# a control plane and a worker on the previous release's image: rollout, rollback, and both clients | QEMU, the Git history | 1 h
+[private]
+e2e-previous-release: binaries qemu
+    MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_VERSION=0.0.2 image/release.sh target/releases-current/0.0.2.release
+    image=$(qemu-tests/earlier-image.sh 0.0.1); agent=$(qemu-tests/earlier-agent.sh); \
+        PREVIOUS_MACHINECTL="${agent%/*}/machinectl" just run-suite previous-release "" --no-capture "$image" "$PWD/target/releases-current"
 
 # HTTP boot, install and upgrade with Secure Boot | QEMU | under 1 h
 [private]

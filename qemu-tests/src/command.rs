@@ -137,7 +137,27 @@ pub fn machinectl_fails(home: &Path, args: &[&str], seconds: u64) -> anyhow::Res
     Ok(output)
 }
 
+/// Like [`machinectl`], but runs another build of machinectl.
+pub fn other_machinectl(
+    program: &Path,
+    home: &Path,
+    args: &[&str],
+    seconds: u64,
+) -> anyhow::Result<String> {
+    let output = run_machinectl_binary(program, home, args, seconds)?;
+    succeeded(&program.display().to_string(), args, output)
+}
+
 fn run_machinectl(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<CommandOutput> {
+    run_machinectl_binary(&binary("MACHINECTL", "machinectl")?, home, args, seconds)
+}
+
+fn run_machinectl_binary(
+    program: &Path,
+    home: &Path,
+    args: &[&str],
+    seconds: u64,
+) -> anyhow::Result<CommandOutput> {
     let env = environment(home);
     let env = env.each_ref().map(|(name, path)| (*name, path.as_path()));
     // Scale the request timeout, so that an emulated machine gets as much guest time to respond as
@@ -149,7 +169,7 @@ fn run_machinectl(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<Co
     } else {
         [args, &[&timeout_flag]].concat()
     };
-    run(&binary("MACHINECTL", "machinectl")?, &args, &env, seconds)
+    run(program, &args, &env, seconds)
 }
 
 // Keep contexts and local clusters in the test's own directory.
@@ -254,7 +274,8 @@ fn succeeded(program: &str, args: &[&str], output: CommandOutput) -> anyhow::Res
     Ok(output.stdout)
 }
 
-pub(crate) fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
+/// Returns the path of the program `name` from an environment variable.
+pub fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os(variable).map(PathBuf::from);
     path.ok_or_else(|| {
         anyhow::anyhow!(

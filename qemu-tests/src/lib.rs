@@ -29,8 +29,8 @@ mod web;
 
 pub use bays::{DiskBays, NvmeDisk};
 pub use command::{
-    CleanupCommand, CommandOutput, apply, gen_config, gen_config_to_boot, gen_enrolment, kubectl,
-    machinectl, machinectl_fails, run, run_quietly,
+    CleanupCommand, CommandOutput, apply, binary, gen_config, gen_config_to_boot, gen_enrolment,
+    kubectl, machinectl, machinectl_fails, other_machinectl, run, run_quietly,
 };
 pub use deadline::{Deadline, slowdown_factor};
 pub use emulation::emulated;

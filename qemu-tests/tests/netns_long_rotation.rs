@@ -25,7 +25,7 @@ fn ha_cluster_is_rotated_twice_and_no_request_fails() -> anyhow::Result<()> {
     let mut cluster = Cluster::with_workers("netns-rotation", DOUBLE, &CONTROL_PLANES, &["w1"])?;
     start_cluster(&mut cluster, &ALL)?;
     let first = OldCredentials::save(&mut cluster, "first", "cp1")?;
-    let load = Load::once_a_second(&cluster, 3500);
+    let load = Load::once_a_second(&cluster, 5000);
 
     // The worker is off during the Kubernetes trust pass, which is the third step.
     succeeds(rotate(&cluster, "start", &[])?)?;
