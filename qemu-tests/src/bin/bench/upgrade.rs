@@ -43,30 +43,35 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a machinectl command that reboots the node. Returns the seconds of host time from the last
-/// sight of the Ready node in the old boot to the first sight of it in the new boot.
+/// Runs a machinectl command that reboots the node, and returns the node's downtime in seconds of
+/// host time.
 fn downtime(home: &Path, kubeconfig: &Path, command: &[&str]) -> anyhow::Result<f64> {
     let deadline = Deadline::new(UPGRADE_TIMEOUT, "the node to be Ready in a new boot");
-    let next_sight = || loop {
+    let mut seen_ready = Vec::new();
+    let mut next_boot_id = || loop {
         std::thread::sleep(POLL_INTERVAL);
-        if let Some(boot) = boot_id_if_ready(kubeconfig, &deadline)? {
-            return anyhow::Ok((boot, Instant::now()));
+        if let Some(boot_id) = boot_id_if_ready(kubeconfig, &deadline)? {
+            seen_ready.push(Instant::now());
+            return anyhow::Ok(boot_id);
         }
     };
-    let (old_boot, mut last_seen) = next_sight()?;
+    let old_boot_id = next_boot_id()?;
     std::thread::scope(|scope| {
         let rebooting = scope.spawn(|| machinectl(home, command, UPGRADE_TIMEOUT));
-        let back = loop {
-            match next_sight()? {
-                (boot, at) if boot == old_boot => last_seen = at,
-                (_, at) => break at,
-            }
-        };
+        while next_boot_id()? == old_boot_id {}
         rebooting
             .join()
-            .map_err(|_| anyhow!("the thread that ran machinectl panicked"))??;
-        Ok((back - last_seen).as_secs_f64())
-    })
+            .map_err(|_| anyhow!("the thread that ran machinectl panicked"))?
+    })?;
+    Ok(since_longest_gap(&seen_ready).as_secs_f64())
+}
+
+/// Returns the time from the start of the longest gap to the last entry. After the outage, the API
+/// server briefly serves the Node's status from the old boot, which must not end the downtime.
+fn since_longest_gap(times: &[Instant]) -> Duration {
+    let outage = times.windows(2).max_by_key(|pair| pair[1] - pair[0]);
+    let ends = outage.zip(times.last());
+    ends.map_or(Duration::ZERO, |(outage, last)| *last - outage[0])
 }
 
 /// Returns the node's boot ID if the API server responds and the node is Ready.
@@ -78,4 +83,16 @@ fn boot_id_if_ready(kubeconfig: &Path, deadline: &Deadline) -> anyhow::Result<Op
     let node: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     let boot_id = node["status"]["nodeInfo"]["bootID"].as_str();
     Ok(boot_id.filter(|_| is_ready(&text)).map(str::to_owned))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_ready_status_after_the_outage_counts_as_downtime() {
+        let start = Instant::now();
+        let times = [0, 2, 100, 102, 106].map(|seconds| start + Duration::from_secs(seconds));
+        assert_eq!(since_longest_gap(&times), Duration::from_secs(104));
+    }
 }
