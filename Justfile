@@ -208,7 +208,7 @@ qemu:
 [private]
 e2e-namespaces filter="": (run-suite "namespaces" filter)
 
-# CA and key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | 90 min
+# CA and key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | several hours
 [private]
 e2e-namespaces-long filter="": secrets-tools (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 

@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout};
 
 use self::cpu::{CpuMeter, IdleTimeSource};
 
-/// How long an API server may take to respond while the machine's CPUs are saturated. Moving the
-/// virtual IP would break its connections, and bring the same load to the next machine.
+/// The timeout of a `/readyz` request while the machine's CPUs are saturated. A failover would break
+/// the clients' connections, and move the same load to the next machine.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of the readiness check. They are reread from the unit's environment file, because

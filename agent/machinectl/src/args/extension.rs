@@ -17,7 +17,7 @@ pub enum ExtensionCommand {
     },
     /// Send extension files to machines. A machine uses them from its next `machinectl reboot` on.
     ///
-    /// Without -n, each extension is sent to the machines whose configs list it, and to all control planes, which serve it to machines that join later.
+    /// Without -n, an extension goes to every machine whose config lists that extension, and to all control planes. New machines download their extensions from a control plane.
     Push {
         /// Extension file, or a directory with such files.
         #[arg(value_name = "FILE", required = true, value_hint = ValueHint::AnyPath)]

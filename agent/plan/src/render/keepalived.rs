@@ -22,7 +22,7 @@ pub const READYZ_RESULT_FILE: &str = "/run/machined-readyz/unready";
 /// shorter ones.
 const MIN_READYZ_INTERVAL_MILLISECONDS: u32 = 100;
 
-/// How long the readiness watcher waits for an API server that does not respond, in check intervals.
+/// The timeout of a `/readyz` request, as a number of check intervals.
 const READYZ_TIMEOUT_INTERVALS: u32 = 10;
 
 /// The highest VRRP priority below 255, which is reserved for the owner of an address.

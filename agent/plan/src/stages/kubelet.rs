@@ -20,7 +20,7 @@ use crate::verdict::Verdict;
 /// that still signs with that CA would otherwise cause a restart loop.
 const CERTIFICATE_RESTART_DELAY: Duration = Duration::from_secs(60);
 
-/// How long a kubelet restart waits for a restarted API server to become ready.
+/// The timeout after which the kubelet restarts although the restarted API server is not ready.
 const API_SERVER_RESTART_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Plans the `kubelet` stage. If a restart resets the kubelet's exclusive CPU or memory
