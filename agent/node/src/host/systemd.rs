@@ -132,6 +132,19 @@ impl Systemd {
     }
 
     async fn read(&self, listed: &ListedUnit) -> zbus::Result<ObservedUnit> {
+        let mut unit = ObservedUnit {
+            active_state: listed.active.clone(),
+            sub_state: listed.sub.clone(),
+            result: String::from("success"),
+            exit_status: 0,
+            restarts: 0,
+            inputs: None,
+        };
+        // systemd unloads a stopped unit, and would parse its files again for every property, only
+        // to return these defaults.
+        if listed.active == "inactive" && listed.sub == "dead" {
+            return Ok(unit);
+        }
         let service = ServiceProxy::builder(&self.connection().await?)
             .path(listed.path.clone())
             .cache_properties(zbus::proxy::CacheProperties::No)
@@ -139,18 +152,12 @@ impl Systemd {
             .await?;
         // A running unit has no result yet, and only its restart count shows trouble. A oneshot
         // unit that has exited and remains active does have a result.
-        let (result, exit_status) = match (listed.active.as_str(), listed.sub.as_str()) {
-            ("active", sub) if sub != "exited" => (String::from("success"), 0),
-            _ => (service.result().await?, service.exec_main_status().await?),
-        };
-        Ok(ObservedUnit {
-            active_state: listed.active.clone(),
-            sub_state: listed.sub.clone(),
-            result,
-            exit_status,
-            restarts: service.n_restarts().await?,
-            inputs: None,
-        })
+        if listed.active != "active" || listed.sub == "exited" {
+            unit.result = service.result().await?;
+            unit.exit_status = service.exec_main_status().await?;
+        }
+        unit.restarts = service.n_restarts().await?;
+        Ok(unit)
     }
 
     /// Whether systemd is shutting the machine down. No unit can be started then.

@@ -131,6 +131,18 @@ async fn explicit_daemon_reload_runs_once_and_starting_a_unit_triggers_no_reload
     assert_eq!(bench.script().reloads(), 1, "jobs need no reload");
 }
 
+#[tokio::test]
+async fn properties_of_a_stopped_unit_are_not_read() {
+    let bench = Bench::scripted().await;
+    bench.write(&[("one.service", bench::Behaviour::Works)]);
+    let stopped = bench.systemd.unit_state("one.service").await;
+    assert_eq!(stopped.seen().unwrap().result, "success");
+    assert_eq!(bench.script().service_property_reads(), 0);
+    bench.systemd.start("one.service").await.unwrap();
+    bench.systemd.unit_state("one.service").await;
+    assert_eq!(bench.script().service_property_reads(), 1);
+}
+
 #[test]
 fn unit_names_are_decoded_from_escaped_dbus_object_paths() {
     for name in ["kubelet.service", "a-b_c@d.mount", "1.service", "ü.scope"] {

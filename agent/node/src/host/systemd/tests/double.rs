@@ -17,6 +17,7 @@ struct Script {
     loaded: BTreeMap<String, Unit>,
     jobs: u32,
     reloads: usize,
+    service_property_reads: usize,
     subscribed: bool,
     end_jobs_before_reply: bool,
     shutting_down: bool,
@@ -172,6 +173,10 @@ impl Double {
 
     pub(super) fn reloads(&self) -> usize {
         self.lock().reloads
+    }
+
+    pub(super) fn service_property_reads(&self) -> usize {
+        self.lock().service_property_reads
     }
 
     pub(super) async fn crash(&self, name: &str) {
@@ -437,21 +442,28 @@ impl UnitView {
 /// The `Service` interface of a unit's D-Bus object.
 struct ServiceDouble(UnitView);
 
+impl ServiceDouble {
+    fn read<T>(&self, part: impl Fn(&Unit) -> T) -> Option<T> {
+        self.0.0.lock().unwrap().service_property_reads += 1;
+        self.0.read(part)
+    }
+}
+
 #[interface(name = "org.freedesktop.systemd1.Service")]
 impl ServiceDouble {
     #[zbus(property)]
     fn result(&self) -> &str {
-        self.0.read(|unit| unit.result).unwrap_or("success")
+        self.read(|unit| unit.result).unwrap_or("success")
     }
 
     #[zbus(property)]
     fn exec_main_status(&self) -> i32 {
         let part = |unit: &Unit| unit.behaviour == Behaviour::PartiallySucceeds;
-        self.0.read(part).map_or(0, i32::from)
+        self.read(part).map_or(0, i32::from)
     }
 
     #[zbus(property, name = "NRestarts")]
     fn restarts(&self) -> u32 {
-        0
+        self.read(|_| 0).unwrap_or_default()
     }
 }
