@@ -9,6 +9,7 @@
 mod common;
 mod fake;
 
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
@@ -99,12 +100,17 @@ impl Repository {
             _ => self.secrets.signing_ca(CaKind::Machine).unwrap(),
         };
         let (port, state) = fake::start_as(&ca, name, mode, FakeState::default());
+        self.set_port(address, port);
+        state
+    }
+
+    /// Replaces a machine's address with a loopback port.
+    fn set_port(&self, address: &str, port: u16) {
         let text = std::fs::read_to_string(self.path("cluster.yaml")).unwrap();
         self.write(
             "cluster.yaml",
             text.replace(address, &format!("127.0.0.1:{port}")),
         );
-        state
     }
 }
 
@@ -389,6 +395,52 @@ fn selected_machine_on_the_installer_image_is_installed_with_its_own_secrets() {
             .signing_ca(CaKind::Machine)
             .is_none()
     );
+}
+
+/// Forwards each connection to the next port in `ports`, and all further connections to the last.
+/// Port 0 closes the connection.
+fn forward_in_turn(ports: Vec<u16>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own_port = listener.local_addr().unwrap().port();
+    let last = *ports.last().unwrap();
+    let ports = ports.into_iter().chain(std::iter::repeat(last));
+    std::thread::spawn(move || {
+        for (client, port) in listener
+            .incoming()
+            .zip(ports)
+            .filter(|(_, port)| *port != 0)
+        {
+            let (client, server) = (
+                client.unwrap(),
+                TcpStream::connect(("127.0.0.1", port)).unwrap(),
+            );
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    own_port
+}
+
+#[test]
+fn apply_continues_if_a_machine_gets_its_config_after_the_survey() {
+    for closed_connections in [0, 2] {
+        let repo = Repository::new();
+        repo.serve("cp1", "192.0.2.11", FakeMode::Credential);
+        let ca = repo.secrets.signing_ca(CaKind::Machine).unwrap();
+        let start = |mode| fake::start_as(&ca, "w1", mode, FakeState::default());
+        let ((before, state), (after, _)) =
+            (start(FakeMode::Credential), start(FakeMode::Configured));
+        let ports = [vec![before], vec![0; closed_connections], vec![after]].concat();
+        repo.set_port("192.0.2.21", forward_in_turn(ports));
+        // The next survey stops the run: the fake worker is Ready, but no control plane has data.
+        let (out, err) = repo.run("apply --yes -n w1 -o json", 3);
+        assert!(err.contains("w1: already has a config"), "{err}");
+        let result: Value = serde_json::from_str(&out).unwrap();
+        assert_eq!(result["completed"][0]["action"], "enrol");
+        assert!(state.documents.lock().unwrap().is_empty());
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use machine_config::cluster_file::MachineEntry;
 use machine_pki::code::EnrolmentCode;
 
 use super::execute::Executor;
@@ -19,6 +20,9 @@ use crate::wait::ProgressPrinter;
 use crate::{enrol, fleet};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a machine may take to switch from its enrolment API to its machine API.
+const API_SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Executor<'_> {
     /// Enrols the machines of one phase. Control planes join a running cluster one at a time, and
@@ -67,7 +71,42 @@ impl Executor<'_> {
     }
 
     async fn enrol(&self, target: &Target, code: Option<&EnrolmentCode>) -> Result<(), Failure> {
-        let (cluster, (entry, _)) = (&*self.cluster, self.find(target.label())?);
+        let (entry, _) = self.find(target.label())?;
+        if let Err(failure) = Box::pin(self.send_first_config(entry, target, code)).await {
+            // The request of an interrupted run may have arrived after this run's survey. The next
+            // survey compares that config with the file.
+            if !self.becomes_configured(target).await {
+                return Err(failure);
+            }
+            crate::tell!("{}: already has a config", target.label());
+        }
+        // The config may move the machine to the address in the file.
+        let target = &target_of(entry).unwrap_or_else(|| target.clone());
+        self.send_extensions(target).await?;
+        if self.plan.is_running {
+            return self.wait_until_healthy(target, 1).await;
+        }
+        self.wait_until_configured(target).await
+    }
+
+    /// Whether the machine serves its machine API within [`API_SWITCH_TIMEOUT`].
+    async fn becomes_configured(&self, target: &Target) -> bool {
+        let connects = async {
+            while self.cluster.connect_configured(target).await.is_err() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let connected = tokio::time::timeout(API_SWITCH_TIMEOUT, Box::pin(connects));
+        connected.await.is_ok()
+    }
+
+    async fn send_first_config(
+        &self,
+        entry: &MachineEntry,
+        target: &Target,
+        code: Option<&EnrolmentCode>,
+    ) -> Result<(), Failure> {
+        let cluster = &*self.cluster;
         let config = cluster.config_for(entry, self.survey.version_in_force.as_deref())?;
         let document = cluster.file.document(&config)?;
         let link = match code {
@@ -104,15 +143,7 @@ impl Executor<'_> {
                 FailureKind::Refused => cluster.scrub(failure).with_next_step(next),
                 _ => cluster.scrub(failure),
             }
-        })?;
-        drop(link);
-        // The config may move the machine to the address in the file.
-        let target = &target_of(entry).unwrap_or_else(|| target.clone());
-        self.send_extensions(target).await?;
-        if self.plan.is_running {
-            return self.wait_until_healthy(target, 1).await;
-        }
-        self.wait_until_configured(target).await
+        })
     }
 
     /// Waits until a machine serves its API with its config and reports its etcd state. Before the
