@@ -2,6 +2,9 @@
 # binaries.sh: builds the programs as they are released, into target/release. They name no folder of the machine that built them.
 set -euo pipefail
 cd "$(dirname "$(readlink -f "$0")")/../.."
+# Use the environment of dist.sh. Otherwise `just bench` and `just dist` recompile each other's C dependencies.
+. image/lib.sh
+same_bytes
 cargo fetch --quiet --locked --target x86_64-unknown-linux-gnu
 
 # The last that fits counts. A registry's folder is named for its address.
