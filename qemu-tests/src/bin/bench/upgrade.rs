@@ -63,15 +63,21 @@ fn downtime(home: &Path, kubeconfig: &Path, command: &[&str]) -> anyhow::Result<
             .join()
             .map_err(|_| anyhow!("the thread that ran machinectl panicked"))?
     })?;
-    Ok(since_longest_gap(&seen_ready).as_secs_f64())
+    let (outage, downtime) = measure_downtime(&seen_ready);
+    eprintln!(
+        "bench: {}: the node was down for {downtime:.0?}, and the API for {outage:.0?} of that",
+        command[0]
+    );
+    Ok(downtime.as_secs_f64())
 }
 
-/// Returns the time from the start of the longest gap to the last entry. After the outage, the API
+/// Returns the longest gap, and the time from its start to the last entry. After the outage, the API
 /// server briefly serves the Node's status from the old boot, which must not end the downtime.
-fn since_longest_gap(times: &[Instant]) -> Duration {
+fn measure_downtime(times: &[Instant]) -> (Duration, Duration) {
     let outage = times.windows(2).max_by_key(|pair| pair[1] - pair[0]);
     let ends = outage.zip(times.last());
-    ends.map_or(Duration::ZERO, |(outage, last)| *last - outage[0])
+    ends.map(|(outage, last)| (outage[1] - outage[0], *last - outage[0]))
+        .unwrap_or_default()
 }
 
 /// Returns the node's boot ID if the API server responds and the node is Ready.
@@ -93,6 +99,7 @@ mod tests {
     fn stale_ready_status_after_the_outage_counts_as_downtime() {
         let start = Instant::now();
         let times = [0, 2, 100, 102, 106].map(|seconds| start + Duration::from_secs(seconds));
-        assert_eq!(since_longest_gap(&times), Duration::from_secs(104));
+        let (outage, downtime) = measure_downtime(&times);
+        assert_eq!((outage.as_secs(), downtime.as_secs()), (98, 104));
     }
 }
