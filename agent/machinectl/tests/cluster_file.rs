@@ -444,6 +444,23 @@ fn apply_continues_if_a_machine_gets_its_config_after_the_survey() {
 }
 
 #[test]
+fn failed_enrolment_stops_apply_if_the_machine_still_has_no_config() {
+    let repo = Repository::new();
+    repo.serve("cp1", "192.0.2.11", FakeMode::Credential);
+    let ca = repo.secrets.signing_ca(CaKind::Machine).unwrap();
+    let (port, _) = fake::start_as(&ca, "w1", FakeMode::Credential, FakeState::default());
+    // Only the enrolment's connection is closed. The machine keeps waiting for a config.
+    repo.set_port("192.0.2.21", forward_in_turn(vec![port, 0, port]));
+    let (out, err) = repo.run("apply --yes -n w1 --timeout 2s -o json", 4);
+    assert!(
+        err.contains("==> w1: enrol") && !err.contains("already has a config"),
+        "{err}"
+    );
+    let result: Value = serde_json::from_str(&out).unwrap();
+    assert_eq!(result["completed"], json!([]));
+}
+
+#[test]
 fn machine_of_another_cluster_stops_apply() {
     let (repo, other) = (Repository::new(), Repository::new());
     let machine = other.serve("cp1", "192.0.2.11", FakeMode::Configured);

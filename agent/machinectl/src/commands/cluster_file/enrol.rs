@@ -21,7 +21,8 @@ use crate::{enrol, fleet};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a machine may take to switch from its enrolment API to its machine API.
+/// The time limit for checking whether a machine has a config after an enrolment request failed.
+/// A machine that accepts its first config is briefly unreachable while it starts its machine API.
 const API_SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Executor<'_> {
