@@ -1,12 +1,7 @@
 //! High availability tests with three control planes and a worker, created by one command.
 //!
-//! In the first test, a control plane loses power while it joins, and the holder of the virtual IP
-//! is lost permanently and replaced. The control planes then reboot one at a time under API
-//! requests. Finally two of the three are lost, and the cluster is recovered from the data of the
-//! third. The second test upgrades another cluster to a new release, also under API requests.
-//!
-//! These tests have their own recipe, `just e2e ha`: emulated on two CPUs, the upgrade alone takes
-//! about two hours.
+//! Each test creates its own cluster, so that it can be run and repeated alone. The tests have their
+//! own recipe, `just e2e ha`, because four emulated machines need hours on two CPUs.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -41,55 +36,43 @@ fn until(
 }
 
 #[test]
-fn ha_cluster_survives_node_loss_and_reboots_and_recovers_from_quorum_loss() -> anyhow::Result<()> {
-    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha")?);
+fn ha_cluster_survives_a_power_cut_in_a_join_and_the_loss_of_a_machine() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-loss")?);
+    let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
+    cluster.create_with_power_cut(&image)?;
+    cluster.keeps_stateful_pod_during(|| cluster.replace_virtual_ip_holder())?;
+    drop(cluster);
+    test_dir.done();
+    Ok(())
+}
+
+#[test]
+fn ha_reboots_lose_no_api_requests() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-reboots")?);
     let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
     cluster.create(&image)?;
-    let nodes = [
-        "wait",
-        "--for=condition=Ready",
-        "node",
-        "--all",
-        "--timeout=600s",
-    ];
-    cluster.kubectl("cp1", &nodes)?;
-    ensure!(
-        cluster.voters("cp1")? == CONTROL_PLANES,
-        "etcd does not have three voters"
-    );
-
-    apply(
-        test_dir.path(),
-        &cluster.kubeconfig(),
-        "keeps.yaml",
-        STATEFUL_SET,
-    )?;
-    let requests = ApiRequests::start(&cluster)?;
-    let rollout = ["rollout", "status", "statefulset/keeps", "--timeout=600s"];
-    cluster.kubectl("cp1", &rollout)?;
-    let pod_identity = cluster.stateful_pod_identity("cp1")?;
-
-    let survivor = cluster.replace_virtual_ip_holder()?;
-    ensure!(
-        cluster.stateful_pod_identity(survivor)? == pod_identity,
-        "the stateful pod was recreated or restarted"
-    );
-
-    let control_planes = CONTROL_PLANES.join(",");
-    requests.expect_no_failures_during(|| {
-        cluster.machinectl(&["reboot", "-n", &control_planes, "--timeout", "1h"])
+    cluster.keeps_stateful_pod_during(|| {
+        let control_planes = CONTROL_PLANES.join(",");
+        ApiRequests::start(&cluster)?.expect_no_failures_during(|| {
+            cluster.machinectl(&["reboot", "-n", &control_planes, "--timeout", "1h"])
+        })?;
+        Ok("cp1")
     })?;
-    ensure!(
-        cluster.stateful_pod_identity("cp1")? == pod_identity,
-        "the stateful pod was recreated or restarted"
-    );
+    drop(cluster);
+    test_dir.done();
+    Ok(())
+}
 
-    cluster.recover_from_quorum_loss()?;
-    cluster.kubectl("cp1", &nodes)?;
-    ensure!(
-        cluster.stateful_pod_identity("cp1")? == pod_identity,
-        "the stateful pod was recreated or restarted"
-    );
+#[test]
+fn ha_cluster_recovers_from_quorum_loss() -> anyhow::Result<()> {
+    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-quorum")?);
+    let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
+    cluster.create(&image)?;
+    cluster.keeps_stateful_pod_during(|| {
+        cluster.recover_from_quorum_loss()?;
+        cluster.wait_for_ready_nodes()?;
+        Ok("cp1")
+    })?;
     drop(cluster);
     test_dir.done();
     Ok(())
@@ -140,7 +123,7 @@ spec:
       volumes: [{name: usr, hostPath: {path: /usr}}]
 "#;
 
-/// The cluster of the failover and recovery test.
+/// The cluster of the failover, reboot and recovery tests.
 struct Cluster<'a>(LocalCluster<'a>);
 
 impl<'a> Deref for Cluster<'a> {
@@ -152,8 +135,7 @@ impl<'a> Deref for Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Creates the cluster with one command, and cuts the power of cp2 as soon as it is an etcd
-    /// member.
+    /// Creates the cluster with one command.
     fn create(&self, image: &Image) -> anyhow::Result<()> {
         let image = image.folder().display().to_string();
         let create = [
@@ -167,8 +149,13 @@ impl Cluster<'_> {
             "--workers",
             "1",
         ];
+        self.machinectl(&create).map(drop)
+    }
+
+    /// Creates the cluster, and cuts the power of cp2 as soon as cp2 is an etcd member.
+    fn create_with_power_cut(&self, image: &Image) -> anyhow::Result<()> {
         std::thread::scope(|scope| {
-            let created = scope.spawn(|| self.machinectl(&create));
+            let created = scope.spawn(|| self.create(image));
             until(3600, "cp2 to be an etcd member", || {
                 let members = self.members("cp1");
                 let joins = members.map(|list| list.lines().any(|line| line.contains(CP2_ADDRESS)));
@@ -180,11 +167,44 @@ impl Cluster<'_> {
             );
             self.machinectl(&["cluster", "stop", "ha", "cp2"])?;
             self.machinectl(&["cluster", "start", "ha", "cp2"])?;
-            let created = created
+            created
                 .join()
-                .map_err(|_| anyhow::anyhow!("create panicked"))?;
-            created.map(drop)
+                .map_err(|_| anyhow::anyhow!("create panicked"))?
         })
+    }
+
+    fn wait_for_ready_nodes(&self) -> anyhow::Result<()> {
+        let wait = [
+            "wait",
+            "--for=condition=Ready",
+            "node",
+            "--all",
+            "--timeout=600s",
+        ];
+        self.kubectl("cp1", &wait).map(drop)
+    }
+
+    /// Checks that the new cluster is complete, starts a stateful pod, and fails if `disrupt`
+    /// recreates or restarts that pod. `disrupt` returns the control plane to query afterwards.
+    fn keeps_stateful_pod_during(
+        &self,
+        disrupt: impl FnOnce() -> anyhow::Result<&'static str>,
+    ) -> anyhow::Result<()> {
+        self.wait_for_ready_nodes()?;
+        ensure!(
+            self.voters("cp1")? == CONTROL_PLANES,
+            "etcd does not have three voters"
+        );
+        apply(self.home, &self.kubeconfig(), "keeps.yaml", STATEFUL_SET)?;
+        let rollout = ["rollout", "status", "statefulset/keeps", "--timeout=600s"];
+        self.kubectl("cp1", &rollout)?;
+        let pod_identity = self.stateful_pod_identity("cp1")?;
+        let control_plane = disrupt()?;
+        ensure!(
+            self.stateful_pod_identity(control_plane)? == pod_identity,
+            "the stateful pod was recreated or restarted"
+        );
+        Ok(())
     }
 
     fn members(&self, node: &str) -> anyhow::Result<String> {
