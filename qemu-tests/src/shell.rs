@@ -13,11 +13,17 @@ use crate::serial::Serial;
 /// The kernel argument that starts the shell's unit.
 pub(crate) const KERNEL_ARGUMENT: &str = "systemd.wants=story-shell.service";
 
-// The unit has no default dependencies, so the shell also runs if the boot is stuck.
+// The unit has no default dependencies, so the shell also runs if the boot is stuck. An interactive
+// shell ignores SIGTERM and would delay each reboot by 30 s, so the unit is killed late in a
+// shutdown, after the ordinary services have stopped.
 const UNIT: &str = "[Unit]
 DefaultDependencies=no
+Conflicts=shutdown.target
+Before=sysinit.target shutdown.target
 [Service]
 ExecStart=/usr/bin/sh
+KillMode=process
+KillSignal=SIGHUP
 StandardInput=file:/dev/ttyS1
 StandardOutput=file:/dev/ttyS1
 StandardError=file:/dev/ttyS1
