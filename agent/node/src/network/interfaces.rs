@@ -1,5 +1,7 @@
 //! The machine's network interfaces, addresses, default routes and DNS servers.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -31,21 +33,33 @@ fn parse_nameservers(resolv_conf: &str) -> Vec<IpAddr> {
 
 /// Returns the interface of the best default route of each address family, with `true` for IPv4.
 pub(crate) fn default_route_interfaces() -> Vec<(String, bool)> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let v4 = default_interface_v4(&read("/proc/net/route")).map(|name| (name, true));
-    let v6 = default_interface_v6(&read("/proc/net/ipv6_route")).map(|name| (name, false));
+    // The kernel formats only as many routes as fit into each read, and a route is 128 bytes.
+    let v4 = File::open("/proc/net/route")
+        .ok()
+        .and_then(|table| default_interface_v4(BufReader::with_capacity(512, table)))
+        .map(|name| (name, true));
+    let v6 = std::fs::read_to_string("/proc/net/ipv6_route").unwrap_or_default();
+    let v6 = default_interface_v6(&v6).map(|name| (name, false));
     v4.into_iter().chain(v6).collect()
 }
 
-// The columns are: interface, destination, gateway, flags, two counters, metric, mask.
-fn default_interface_v4(table: &str) -> Option<String> {
-    let routes = table
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let defaults = routes
-        .filter(|fields| fields.len() > 7 && fields[1] == "00000000" && fields[7] == "00000000");
-    let best = defaults.min_by_key(|fields| fields[6].parse::<u32>().unwrap_or(u32::MAX));
-    best.map(|fields| fields[0].to_owned())
+// The columns are: interface, destination, gateway, flags, two counters, metric, mask. The kernel
+// sorts the routes by destination, so reading stops after the default routes. A large cluster adds
+// a route for every node.
+fn default_interface_v4(table: impl BufRead) -> Option<String> {
+    let mut defaults: Vec<(u32, String)> = Vec::new();
+    for line in table.lines().map_while(Result::ok) {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        match fields[..] {
+            [name, "00000000", _, _, _, _, metric, "00000000", ..] => {
+                defaults.push((metric.parse().unwrap_or(u32::MAX), name.to_owned()));
+            }
+            [_, destination, ..] if destination != "00000000" && !defaults.is_empty() => break,
+            _ => {}
+        }
+    }
+    let best = defaults.into_iter().min_by_key(|(metric, _)| *metric);
+    best.map(|(_, name)| name)
 }
 
 // The columns are: destination, its prefix length, source, its prefix length, next hop, metric, two
@@ -137,13 +151,32 @@ mod tests {
     }
 
     #[test]
+    fn routes_after_the_ipv4_default_routes_are_not_read() {
+        let route = |name: &str, to: &str, metric: u32, mask: &str| {
+            format!("{name}\t{to}\t0101A8C0\t0003\t0\t0\t{metric}\t{mask}\t0\t0\t0\n")
+        };
+        let pod_route = route("eth0", "0001F40A", 0, "00FFFFFF");
+        // A VPN's route to 0.0.0.0/1 has the same destination, but is not a default route.
+        let table = route("eth0", "00000000", 200, "00000000")
+            + &route("tun0", "00000000", 0, "00000080")
+            + &route("eth1", "00000000", 100, "00000000")
+            + &pod_route.repeat(300);
+        let mut unread = table.as_bytes();
+        assert_eq!(default_interface_v4(&mut unread).as_deref(), Some("eth1"));
+        assert_eq!(unread.len(), 299 * pod_route.len());
+    }
+
+    #[test]
     fn default_interface_is_that_of_the_lowest_metric_default_route() {
         let table = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
                      eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n\
                      eth2\t00000000\t0101A8C0\t0003\t0\t0\t2048\t00000000\t0\t0\t0\n\
                      eth1\t00000000\t0101A8C0\t0003\t0\t0\t1024\t00000000\t0\t0\t0\n";
-        assert_eq!(default_interface_v4(table).as_deref(), Some("eth1"));
-        assert_eq!(default_interface_v4("Iface\n"), None);
+        assert_eq!(
+            default_interface_v4(table.as_bytes()).as_deref(),
+            Some("eth1")
+        );
+        assert_eq!(default_interface_v4("Iface\n".as_bytes()), None);
         let zero = "0".repeat(32);
         let row = |length: &str, metric: &str, name: &str| {
             format!("{zero} {length} {zero} 00 {zero} {metric} 00000001 00000000 00000003 {name}\n")
