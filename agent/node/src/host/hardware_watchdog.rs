@@ -14,6 +14,8 @@ pub const TRIAL_DROP_IN: &str = "/run/systemd/system.conf.d/20-trial.conf";
 /// The watchdog device that systemd opens.
 const WATCHDOG_DEVICE: &str = "/dev/watchdog0";
 
+const SYSTEMD_FILE_DESCRIPTORS: &str = "/proc/1/fd";
+
 /// The directory of watchdog drivers within the kernel's module tree.
 const DRIVER_DIR: &str = "/drivers/watchdog/";
 
@@ -37,6 +39,10 @@ pub async fn apply_configured_setting() -> anyhow::Result<()> {
 /// Enables the watchdog for a trial boot, regardless of the config. The initrd has already set
 /// systemd's watchdog timeout.
 pub async fn enable_for_trial_boot() {
+    // The initrd usually has the driver. A reload would then only delay the boot.
+    if has_watchdog_open(Path::new(SYSTEMD_FILE_DESCRIPTORS)) {
+        return;
+    }
     let enable = async {
         load_driver().await?;
         programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await
@@ -54,6 +60,15 @@ pub async fn restore_after_trial_boot() {
     if let Err(error) = programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await {
         tracing::warn!("{error:#}");
     }
+}
+
+/// Whether the process with this `fd` directory has opened, and thereby started, the watchdog.
+fn has_watchdog_open(descriptors: &Path) -> bool {
+    let entries = std::fs::read_dir(descriptors).into_iter().flatten();
+    entries
+        .flatten()
+        .filter_map(|entry| entry.path().read_link().ok())
+        .any(|target| target == Path::new(WATCHDOG_DEVICE))
 }
 
 /// Loads the driver for the machine's hardware watchdog, or the software watchdog if there is none.
@@ -120,6 +135,20 @@ mod tests {
                     builtin button\n\
                     insmod /usr/lib/modules/6.12/kernel/drivers/watchdog/i6300esb.ko.xz heartbeat=30\n";
         assert_eq!(parse_driver_names(told).collect::<Vec<_>>(), ["i6300esb"]);
+    }
+
+    #[test]
+    fn watchdog_counts_as_open_only_if_a_descriptor_refers_to_it() {
+        let descriptors = tempfile::tempdir().unwrap();
+        let open = |number: &str, target: &str| {
+            std::os::unix::fs::symlink(target, descriptors.path().join(number)).unwrap();
+        };
+        assert!(!has_watchdog_open(&descriptors.path().join("missing")));
+        open("0", "/dev/null");
+        open("7", "/dev/watchdog0 (deleted)");
+        assert!(!has_watchdog_open(descriptors.path()));
+        open("8", "/dev/watchdog0");
+        assert!(has_watchdog_open(descriptors.path()));
     }
 
     #[test]
