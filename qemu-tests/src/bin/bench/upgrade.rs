@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use qemu_tests::{
-    Deadline, Server, TestDir, UPGRADE_TIMEOUT, boot_upgradable, machinectl, ready_kubeconfig,
-    release, run_quietly, wait_until_settled,
+    Deadline, Machine, Server, TestDir, UPGRADE_TIMEOUT, boot_upgradable, machinectl,
+    ready_kubeconfig, release, run_quietly, wait_until_settled,
 };
 
 use crate::guest::is_ready;
@@ -18,6 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Reboots and then upgrades a one-node cluster, once per round.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut upgrades, mut reboots) = (Vec::new(), Vec::new());
+    let (mut trial_boots, mut plain_boots) = (Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
         let test_dir = TestDir::new("bench-upgrade")?;
         let home = test_dir.path();
@@ -25,22 +26,36 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
             instruction_clock: true,
             ..Server::default()
         };
-        let (machine, node, _) = boot_upgradable(&settings.image()?, &test_dir, server)?;
+        let (mut machine, node, _) = boot_upgradable(&settings.image()?, &test_dir, server)?;
         machinectl(home, &["bootstrap", "-n", &node], 60)?;
         wait_until_settled(home, &node)?;
         let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
 
         reboots.push(downtime(home, &kubeconfig, &["reboot", "-n", &node])?);
+        plain_boots.push(registration_time(&mut machine)?);
         wait_until_settled(home, &node)?;
         let upgrade = ["upgrade", &release("0.0.1")?, "-n", &node];
         upgrades.push(downtime(home, &kubeconfig, &upgrade)?);
+        trial_boots.push(registration_time(&mut machine)?);
         eprintln!("bench: round {round}: upgrades {upgrades:.1?}, reboots {reboots:.1?}");
         machine.cut_power();
         test_dir.done();
     }
     let figure = "node downtime in an upgrade | in a plain reboot";
     table.compare(figure, "s", &upgrades, &reboots, 1.05);
+    let figure = "kernel start to node registered, in an upgrade | in a plain reboot";
+    table.compare_without_target(figure, "s", &trial_boots, &plain_boots);
     Ok(())
+}
+
+/// Returns the guest's uptime in seconds at which kubelet registered the node in this boot. Unlike
+/// the downtime, it hardly depends on the host's load, and not on kubelet's status interval.
+fn registration_time(machine: &mut Machine) -> anyhow::Result<f64> {
+    let command = "journalctl --boot --unit kubelet --output short-monotonic --no-pager \
+                   | grep 'Successfully registered node'";
+    let line = machine.sh(command, 120)?;
+    let (uptime, _) = line.split_once(']').context("the log line has no time")?;
+    Ok(uptime.trim_start_matches(['[', ' ']).parse()?)
 }
 
 /// Runs a machinectl command that reboots the node, and returns the node's downtime in seconds of
