@@ -259,13 +259,13 @@ e2e-dist *filter: qemu nextest
     rm -rf target/dist-unpacked && mkdir target/dist-unpacked
     for file in target/dist/machined{-*-x86_64-image,ctl-*}.tar.gz; do tar -C target/dist-unpacked -xf "$file"; done
     MACHINED_DIST="$PWD/target/dist" MACHINED_IMAGE="$PWD/target/dist-unpacked" MACHINECTL="$PWD/target/dist-unpacked/bin/machinedctl" \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-dist {{ filter }}
+        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run --workspace --profile stories-dist {{ filter }}
 
 # uploads etcd backups to a real S3 server | Go | minutes
 [private]
 e2e-s3: nextest
     .ci/tool versitygw >/dev/null
-    cargo nextest run -p machined-offsite --profile storage
+    cargo nextest run {{ without_e2e }} --profile storage
 
 # RUNS joins of three control planes under random kills and power cuts; NETNS_SEED replays one | root | 1 min a run, 100 runs
 [private]
