@@ -54,8 +54,9 @@ fn registration_time(machine: &mut Machine) -> anyhow::Result<f64> {
     let command = "journalctl --boot --unit kubelet --output short-monotonic --no-pager \
                    | grep 'Successfully registered node'";
     let line = machine.sh(command, 120)?;
-    let (uptime, _) = line.split_once(']').context("the log line has no time")?;
-    Ok(uptime.trim_start_matches(['[', ' ']).parse()?)
+    line.split_once(']')
+        .and_then(|(uptime, _)| uptime.trim_start_matches(['[', ' ']).parse().ok())
+        .with_context(|| format!("cannot read the uptime from kubelet's log line: {line}"))
 }
 
 /// Runs a machinectl command that reboots the node, and returns the node's downtime in seconds of
