@@ -9,7 +9,12 @@ store=$cache_root/components
 mkdir -p "$store"
 tools=$("$here/../.ci/tool" go)
 PATH=$tools/bin:$PATH # a Go that is too old may be on it
-export GOFLAGS=-modcacherw CGO_ENABLED=0 GOWORK=off GOOS=linux GOARCH=amd64 GOTOOLCHAIN=${GOTOOLCHAIN:-auto}
+export GOFLAGS=-modcacherw CGO_ENABLED=0 GOWORK=off GOOS=linux GOARCH=amd64
+# Tests and releases use the same Go version, whichever one the host has: its standard library is part of every component.
+GOTOOLCHAIN=$(cat "$here/components/go-version")
+export GOTOOLCHAIN
+goroot=$(go env GOROOT) || die "cannot download $GOTOOLCHAIN, the Go version in image/components/go-version: check GOPROXY and GOSUMDB"
+PATH=$goroot/bin:$PATH # otherwise each build downloads Go again, into its own module cache
 # Nobody reads what debuggers do, and the compiler collects its garbage late: both together save 40 % of its time.
 export GOGC=800 GOMEMLIMIT=2GiB
 flags=(-trimpath -buildvcs=false -gcflags=all=-dwarf=false) # the same bytes in whichever checkout

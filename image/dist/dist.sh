@@ -15,7 +15,8 @@ name=machined-$version
 rust=$(of_workspace rust-version).0
 [ "$(rustc -V | cut -d' ' -f2)" = "$rust" ] ||
     die "releases must be built with Rust $rust: run rustup toolchain install $rust, and set RUSTUP_TOOLCHAIN=$rust"
-export GOTOOLCHAIN=go1.26.8
+GOTOOLCHAIN=$(cat image/components/go-version)
+export GOTOOLCHAIN
 PATH=$("$here/../../.ci/tool" go)/bin:$PATH
 need_packages openssl zstd gcc python3
 need_qemu
