@@ -8,14 +8,19 @@ here=$(dirname "$(readlink -f "$0")")
 first=$(readlink -f "$1")
 commit=$(sed -n 's/^commit //p' "$first/BUILDINFO")
 [[ $commit =~ ^[0-9a-f]{40}$ ]] || die "$1 was built from uncommitted changes ($commit): commit them and build again"
-RELEASE_KEYS=$("$here/../release-keys.sh")
-export RELEASE_KEYS
+keys=$("$here/../release-keys.sh")
+keys=$(readlink -f "$keys")
+for file in root.pem keys.pem; do
+    cmp -s "$keys/$file" "$first/$file" || die "$1 was signed with other keys than those in $keys: set RELEASE_KEYS as for just dist"
+done
 
 work=$cache_root/again
 exec 8>"$work.lock"
 flock -n 8 || die "another reproducibility check is using $work"
 rm -rf "$work"
-mkdir -p "$work/cargo"
+mkdir -p "$work/cargo" "$work/cache/machined"
+# Setting RELEASE_KEYS to the throwaway keys would remove the warning about them from the second build's files.
+if [ -n "${RELEASE_KEYS:-}" ]; then export RELEASE_KEYS=$keys; else ln -s "$keys" "$work/cache/machined/release-keys"; fi
 # Where cargo is told to take crates from.
 cp "${CARGO_HOME:-$HOME/.cargo}"/config* "$work/cargo/" 2>/dev/null || true
 umask 077
