@@ -10,7 +10,6 @@ RENAMED = {
     "medium.iso": "medium-x86_64.iso",
     "medium.efi": "medium-x86_64.efi",
     "machined-1.2.0.release": "machined-1.2.0-x86_64.release",
-    "machined-1.2.0.raw.zst": "machined-1.2.0-x86_64.raw.zst",
     "machined-1.2.0-image.tar.gz": "machined-1.2.0-x86_64-image.tar.gz",
     "machined-1.2.0-amd-gpu.extension": "machined-1.2.0-x86_64-amd-gpu.extension",
     "machinedctl-1.2.0.cdx.json": "machinedctl-1.2.0-x86_64.cdx.json",
@@ -31,3 +30,13 @@ class ReleaseNames(unittest.TestCase):
         self.assertEqual(files, {*RENAMED.values(), *UNCHANGED})
         for name in [*RENAMED, *UNCHANGED]:
             self.assertEqual((folder / name).read_text(), name)
+
+    def test_former_name_of_the_compressed_disk_is_a_hard_link_because_zstd_refuses_symbolic_links(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name in [*RENAMED, "machined-1.2.0.raw.zst"]:
+            (folder / name).write_text(name)
+        subprocess.run([SCRIPT, folder, "1.2.0"], check=True, timeout=60)
+
+        former, new = folder / "machined-1.2.0.raw.zst", folder / "machined-1.2.0-x86_64.raw.zst"
+        self.assertFalse(former.is_symlink() or new.is_symlink())
+        self.assertTrue(former.samefile(new))

@@ -7,7 +7,10 @@ version=$2 architecture=x86_64
 
 rename() {
     mv --no-clobber -- "$1" "$2"
-    ln -s -- "$2" "$1"
+    case $1 in
+        *.zst) ln -- "$2" "$1" ;; # zstd refuses to read a symbolic link
+        *) ln -s -- "$2" "$1" ;;
+    esac
 }
 
 for file in medium.* "machined-$version"[.-]* "machinedctl-$version".*; do
