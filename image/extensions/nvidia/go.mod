@@ -1,6 +1,6 @@
 module machined.local/nvidia
 
-go 1.26.8
+go 1.26.12
 
 tool (
 	github.com/NVIDIA/nvidia-container-toolkit/cmd/nvidia-cdi-hook
