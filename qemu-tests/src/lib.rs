@@ -47,7 +47,7 @@ pub use repository::{Repository, SecretsFormat};
 pub use requests::ApiRequests;
 pub use seed::{add_static_address, create_seed_disk, create_seed_iso};
 pub use server::{Server, empty_disk};
-pub use snapshot::cached_files;
+pub use snapshot::{Stage, cached_files};
 pub use storage::Storage;
 pub use vm::{Image, Lan, Machine, REGISTRY, Spec, TestDir};
 pub use web::serve;

@@ -21,8 +21,11 @@ impl Drop for LocalCluster<'_> {
     /// Copies the console logs out of the cluster's folder, which the cleanup deletes. A failed test
     /// keeps its home folder.
     fn drop(&mut self) {
-        let folder = self.home.join("machinectl/clusters").join(self.name);
-        for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        for file in std::fs::read_dir(self.folder())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             if file.file_name().to_string_lossy().ends_with(".console.log")
                 && let Err(error) = std::fs::copy(file.path(), self.home.join(file.file_name()))
             {
@@ -70,17 +73,35 @@ impl<'a> LocalCluster<'a> {
 
     /// Returns the path of the administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.home
-            .join(format!("machinectl/clusters/{}/kubeconfig", self.name))
+        self.folder().join("kubeconfig")
+    }
+
+    /// Returns the cluster's name.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the directory in which machinectl keeps the cluster's files.
+    pub(crate) fn folder(&self) -> PathBuf {
+        self.home.join("machinectl/clusters").join(self.name)
+    }
+
+    pub(crate) fn machine_names(&self) -> anyhow::Result<Vec<String>> {
+        let machines = self.machines()?;
+        let names = machines.iter().filter_map(|m| m["name"].as_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn machines(&self) -> anyhow::Result<Vec<serde_json::Value>> {
+        let list = self.machinectl(&["cluster", "list", "-o", "json"])?;
+        let list: serde_json::Value = serde_json::from_str(&list)?;
+        let machines = list[0]["machines"].as_array().cloned();
+        machines.context("`cluster list` shows no machines")
     }
 
     /// Runs kubectl directly against the API server of the machine named `at`.
     pub fn kubectl(&self, at: &str, args: &[&str]) -> anyhow::Result<String> {
-        let list = self.machinectl(&["cluster", "list", "-o", "json"])?;
-        let list: serde_json::Value = serde_json::from_str(&list)?;
-        let machines = list[0]["machines"]
-            .as_array()
-            .context("`cluster list` shows no machines")?;
+        let machines = self.machines()?;
         let machine = machines.iter().find(|m| m["name"] == at);
         let address = machine.and_then(|m| m["kubernetesApi"].as_str());
         let server = format!(

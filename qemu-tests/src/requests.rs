@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::{Deadline, LocalCluster, apply};
+use crate::{Deadline, LocalCluster, apply, put};
 
 /// A pod that sends requests through its node's load balancer. Each request needs a read from etcd.
 /// The pod pauses for a second between requests, because a request takes a second of CPU time under
@@ -73,7 +73,7 @@ spec:
 pub struct ApiRequests<'a>(&'a LocalCluster<'a>);
 
 impl<'a> ApiRequests<'a> {
-    /// Creates the client pod.
+    /// Creates the client pod, unless the cluster has it already.
     pub fn start(cluster: &'a LocalCluster<'a>) -> anyhow::Result<Self> {
         apply(
             cluster.home,
@@ -85,13 +85,22 @@ impl<'a> ApiRequests<'a> {
     }
 
     /// Runs `work`, and fails if any API request failed in the meantime or too few were sent.
+    ///
+    /// A later call for the same cluster also covers the time since this call, so that no failure
+    /// goes unnoticed between two stages of a scenario.
     pub fn expect_no_failures_during<T>(
         &self,
         work: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let before = self.counts()?;
+        let checked = self.0.home.join("checked-request-counts.json");
+        let before = if checked.exists() {
+            serde_json::from_slice(&std::fs::read(&checked)?)?
+        } else {
+            self.counts()?
+        };
         let result = work()?;
         let after = self.counts()?;
+        put(&checked, &serde_json::to_string(&after)?)?;
         let succeeded = after
             .0
             .checked_sub(before.0)

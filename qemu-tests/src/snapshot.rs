@@ -4,6 +4,8 @@
 //! everything that went into the state, so a changed image or config boots a new machine.
 
 mod cache;
+mod cluster;
+mod stage;
 
 use std::path::Path;
 use std::process::Command;
@@ -14,6 +16,7 @@ use serde_json::json;
 
 use self::cache::Cache;
 pub(crate) use self::cache::Key;
+pub use self::stage::Stage;
 use crate::qmp::Channel;
 use crate::vm::Resume;
 use crate::{Deadline, Image, Machine, Spec, TestDir};
@@ -51,11 +54,12 @@ pub(crate) fn files_by_key(
     generate: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let entry = Cache::files(home).get_or_create(key, generate)?;
-    let copied = Command::new("cp")
-        .arg("-aT")
-        .args([&entry.path(), home])
-        .status()?;
-    ensure!(copied.success(), "cannot copy {}", entry.path().display());
+    copy_directory(&entry.path(), home)
+}
+
+fn copy_directory(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let copied = Command::new("cp").arg("-aT").args([from, to]).status()?;
+    ensure!(copied.success(), "cannot copy {}", from.display());
     Ok(())
 }
 
@@ -70,7 +74,8 @@ pub(crate) fn restore(
     state: Key,
     prepare: impl FnOnce(&Machine) -> anyhow::Result<()>,
 ) -> anyhow::Result<Machine> {
-    let key = with_host(with_image(with_spec(state, spec)?, image)?)?;
+    let key = with_qemu(with_image(with_spec(state, spec)?, image)?)?;
+    let key = HARNESS.iter().fold(key, Key::with);
     let entry = Cache::machines(test_dir.path()).get_or_create(key, |folder| {
         eprintln!(
             "no snapshot matches this image and config: booting {} to make one",
@@ -142,11 +147,10 @@ fn with_image(mut key: Key, image: &Image) -> anyhow::Result<Key> {
     Ok(key.with(format!("{disk:?} {modified:?}")))
 }
 
-fn with_host(key: Key) -> anyhow::Result<Key> {
+fn with_qemu(key: Key) -> anyhow::Result<Key> {
     let qemu = Command::new("qemu-system-x86_64").arg("--version").output();
     let key = key.with(qemu.context("run qemu-system-x86_64")?.stdout);
-    let key = key.with(crate::emulation::accelerator().join(" "));
-    Ok(HARNESS.iter().fold(key, Key::with))
+    Ok(key.with(crate::emulation::accelerator().join(" ")))
 }
 
 fn save(
@@ -159,11 +163,8 @@ fn save(
     machine.sh("true", 120)?;
     let mut monitor = Channel::monitor(&spec.file(test_dir, "monitor"))?;
     monitor.execute("stop", &json!({}))?;
-    // QEMU's default limit is 128 MiB/s.
-    let unlimited = json!({"max-bandwidth": 1_u64 << 40});
-    monitor.execute("migrate-set-parameters", &unlimited)?;
-    let uri = format!("exec:cat >{}", quoted(&folder.join(MEMORY)));
-    monitor.execute("migrate", &json!({ "uri": uri }))?;
+    let command = format!("cat >{}", quoted(&folder.join(MEMORY)));
+    start_saving_memory(&mut monitor, &command)?;
     wait_for_migration(&mut monitor, "the snapshot to be saved")?;
     monitor.send("quit", &json!({}))?;
     machine.wait_for_exit(60)?;
@@ -189,6 +190,15 @@ fn load(image: &Image, test_dir: &TestDir, spec: &Spec, folder: &Path) -> anyhow
     let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs_f64();
     machine.sh(&format!("date -u -s @{now:.3}"), 60)?;
     Ok(machine)
+}
+
+/// Makes QEMU write the machine's state to the standard input of the shell command `command`.
+fn start_saving_memory(monitor: &mut Channel, command: &str) -> anyhow::Result<()> {
+    // QEMU's default limit is 128 MiB/s.
+    let unlimited = json!({"max-bandwidth": 1_u64 << 40});
+    monitor.execute("migrate-set-parameters", &unlimited)?;
+    let uri = format!("exec:{command}");
+    monitor.execute("migrate", &json!({ "uri": uri })).map(drop)
 }
 
 fn wait_for_migration(monitor: &mut Channel, subject: &str) -> anyhow::Result<()> {

@@ -82,13 +82,17 @@ pub struct TestDir {
 impl TestDir {
     /// Creates an empty directory for the test with this name.
     pub fn new(name: &str) -> anyhow::Result<Self> {
-        let parent = std::env::var_os("STORY_LOGS").map_or_else(std::env::temp_dir, PathBuf::from);
-        let path = parent.join(format!("story-{name}"));
+        let path = Self::parent().join(format!("story-{name}"));
         if path.exists() {
             std::fs::remove_dir_all(&path)?;
         }
         std::fs::create_dir_all(&path)?;
         Ok(Self { path, done: false })
+    }
+
+    /// Returns the directory that contains the directories of all tests.
+    pub(crate) fn parent() -> PathBuf {
+        std::env::var_os("STORY_LOGS").map_or_else(std::env::temp_dir, PathBuf::from)
     }
 
     /// Returns the directory's path.

@@ -1,13 +1,14 @@
 //! High availability tests with three control planes and a worker, created by one command.
 //!
-//! Each test creates its own cluster, so that it can be run and repeated alone. The tests have their
-//! own recipe, `just e2e ha`, because four emulated machines need hours on two CPUs.
+//! The first test creates the cluster and saves a snapshot of it, and each other test starts from
+//! that snapshot. The tests have their own recipe, `just e2e ha`, because four emulated machines need
+//! hours on two CPUs.
 
 use std::ops::Deref;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use qemu_tests::{ApiRequests, Deadline, Image, LocalCluster, TestDir, apply, release};
+use qemu_tests::{ApiRequests, Deadline, Image, LocalCluster, Stage, apply, release};
 
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// The IP address of cp2.
@@ -35,75 +36,86 @@ fn until(
     }
 }
 
+static CREATED: Stage = Stage {
+    name: "ha-create",
+    after: None,
+    steps: |cluster| {
+        let cluster = Cluster(cluster);
+        cluster.create_with_power_cut(&Image::from_env()?)?;
+        cluster.wait_for_ready_nodes()?;
+        cluster.expect_three_voters("cp1")?;
+        cluster.start_stateful_pod()
+    },
+};
+
+/// Runs `steps` on a copy of the created cluster.
+fn on_created_cluster(
+    name: &'static str,
+    steps: fn(&LocalCluster<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let after = Some(&CREATED);
+    Stage { name, after, steps }.run()
+}
+
 #[test]
-fn ha_cluster_survives_a_power_cut_in_a_join_and_the_loss_of_a_machine() -> anyhow::Result<()> {
-    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-loss")?);
-    let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
-    cluster.create_with_power_cut(&image)?;
-    cluster.keeps_stateful_pod_during(|| cluster.replace_virtual_ip_holder())?;
-    drop(cluster);
-    test_dir.done();
-    Ok(())
+fn ha_cluster_forms_despite_a_power_cut_in_a_join() -> anyhow::Result<()> {
+    CREATED.run_and_save()
+}
+
+#[test]
+fn ha_cluster_survives_the_loss_of_a_machine() -> anyhow::Result<()> {
+    on_created_cluster("ha-loss", |cluster| {
+        let cluster = Cluster(cluster);
+        cluster.keeps_stateful_pod_during(|| cluster.replace_virtual_ip_holder())
+    })
 }
 
 #[test]
 fn ha_reboots_lose_no_api_requests() -> anyhow::Result<()> {
-    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-reboots")?);
-    let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
-    cluster.create(&image)?;
-    cluster.keeps_stateful_pod_during(|| {
-        let control_planes = CONTROL_PLANES.join(",");
-        ApiRequests::start(&cluster)?.expect_no_failures_during(|| {
-            cluster.machinectl(&["reboot", "-n", &control_planes, "--timeout", "1h"])
-        })?;
-        Ok("cp1")
-    })?;
-    drop(cluster);
-    test_dir.done();
-    Ok(())
+    on_created_cluster("ha-reboots", |cluster| {
+        Cluster(cluster).keeps_stateful_pod_during(|| {
+            let control_planes = CONTROL_PLANES.join(",");
+            ApiRequests::start(cluster)?.expect_no_failures_during(|| {
+                cluster.machinectl(&["reboot", "-n", &control_planes, "--timeout", "1h"])
+            })?;
+            Ok("cp1")
+        })
+    })
 }
 
 #[test]
 fn ha_cluster_recovers_from_quorum_loss() -> anyhow::Result<()> {
-    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-quorum")?);
-    let cluster = Cluster(LocalCluster::new(test_dir.path(), "ha")?);
-    cluster.create(&image)?;
-    cluster.keeps_stateful_pod_during(|| {
-        cluster.recover_from_quorum_loss()?;
-        cluster.wait_for_ready_nodes()?;
-        Ok("cp1")
-    })?;
-    drop(cluster);
-    test_dir.done();
-    Ok(())
+    on_created_cluster("ha-quorum", |cluster| {
+        let cluster = Cluster(cluster);
+        cluster.keeps_stateful_pod_during(|| {
+            cluster.recover_from_quorum_loss()?;
+            cluster.wait_for_ready_nodes()?;
+            Ok("cp1")
+        })
+    })
 }
 
 #[test]
 fn ha_upgrade_loses_no_api_requests() -> anyhow::Result<()> {
-    let (image, test_dir) = (Image::from_env()?, TestDir::new("ha-upgrade")?);
-    let cluster = LocalCluster::new(test_dir.path(), "up")?;
-    cluster.create_upgradable(&image, 3, 1, &[])?;
-    let requests = ApiRequests::start(&cluster)?;
-
-    let release = release("0.0.1")?;
-    let control_planes = CONTROL_PLANES.join(",");
-    let upgrade = [
-        "upgrade",
-        &release,
-        "-n",
-        &control_planes,
-        "--timeout",
-        "1h",
-    ];
-    let upgraded = requests.expect_no_failures_during(|| cluster.machinectl(&upgrade))?;
-    ensure!(
-        upgraded.matches("healthy on version 0.0.1").count() == 3,
-        "{upgraded}"
-    );
-    eprintln!("{upgraded}");
-    drop(cluster);
-    test_dir.done();
-    Ok(())
+    on_created_cluster("ha-upgrade", |cluster| {
+        let requests = ApiRequests::start(cluster)?;
+        let release = release("0.0.1")?;
+        let control_planes = CONTROL_PLANES.join(",");
+        let upgrade = [
+            "upgrade",
+            &release,
+            "-n",
+            &control_planes,
+            "--timeout",
+            "1h",
+        ];
+        let upgraded = requests.expect_no_failures_during(|| cluster.machinectl(&upgrade))?;
+        ensure!(
+            upgraded.matches("healthy on version 0.0.1").count() == 3,
+            "{upgraded}"
+        );
+        Ok(())
+    })
 }
 
 /// A StatefulSet with one pod, which runs on the worker.
@@ -123,39 +135,22 @@ spec:
       volumes: [{name: usr, hostPath: {path: /usr}}]
 "#;
 
-/// The cluster of the failover, reboot and recovery tests.
-struct Cluster<'a>(LocalCluster<'a>);
+/// The cluster, with the steps of the failover, reboot and recovery tests.
+struct Cluster<'a>(&'a LocalCluster<'a>);
 
 impl<'a> Deref for Cluster<'a> {
     type Target = LocalCluster<'a>;
 
     fn deref(&self) -> &Self::Target {
-        &self.0
+        self.0
     }
 }
 
 impl Cluster<'_> {
-    /// Creates the cluster with one command.
-    fn create(&self, image: &Image) -> anyhow::Result<()> {
-        let image = image.folder().display().to_string();
-        let create = [
-            "cluster",
-            "create",
-            "ha",
-            "--image",
-            &image,
-            "--control-planes",
-            "3",
-            "--workers",
-            "1",
-        ];
-        self.machinectl(&create).map(drop)
-    }
-
     /// Creates the cluster, and cuts the power of cp2 as soon as cp2 is an etcd member.
     fn create_with_power_cut(&self, image: &Image) -> anyhow::Result<()> {
         std::thread::scope(|scope| {
-            let created = scope.spawn(|| self.create(image));
+            let created = scope.spawn(|| self.create_upgradable(image, 3, 1, &[]));
             until(3600, "cp2 to be an etcd member", || {
                 let members = self.members("cp1");
                 let joins = members.map(|list| list.lines().any(|line| line.contains(CP2_ADDRESS)));
@@ -165,8 +160,8 @@ impl Cluster<'_> {
                 !created.is_finished(),
                 "`cluster create` finished before cp2 was seen joining"
             );
-            self.machinectl(&["cluster", "stop", "ha", "cp2"])?;
-            self.machinectl(&["cluster", "start", "ha", "cp2"])?;
+            self.machinectl(&["cluster", "stop", self.name(), "cp2"])?;
+            self.machinectl(&["cluster", "start", self.name(), "cp2"])?;
             created
                 .join()
                 .map_err(|_| anyhow::anyhow!("create panicked"))?
@@ -184,20 +179,18 @@ impl Cluster<'_> {
         self.kubectl("cp1", &wait).map(drop)
     }
 
-    /// Checks that the new cluster is complete, starts a stateful pod, and fails if `disrupt`
-    /// recreates or restarts that pod. `disrupt` returns the control plane to query afterwards.
+    fn start_stateful_pod(&self) -> anyhow::Result<()> {
+        apply(self.home, &self.kubeconfig(), "keeps.yaml", STATEFUL_SET)?;
+        let rollout = ["rollout", "status", "statefulset/keeps", "--timeout=600s"];
+        self.kubectl("cp1", &rollout).map(drop)
+    }
+
+    /// Fails if `disrupt` recreates or restarts the stateful pod. `disrupt` returns the control
+    /// plane to query afterwards.
     fn keeps_stateful_pod_during(
         &self,
         disrupt: impl FnOnce() -> anyhow::Result<&'static str>,
     ) -> anyhow::Result<()> {
-        self.wait_for_ready_nodes()?;
-        ensure!(
-            self.voters("cp1")? == CONTROL_PLANES,
-            "etcd does not have three voters"
-        );
-        apply(self.home, &self.kubeconfig(), "keeps.yaml", STATEFUL_SET)?;
-        let rollout = ["rollout", "status", "statefulset/keeps", "--timeout=600s"];
-        self.kubectl("cp1", &rollout)?;
         let pod_identity = self.stateful_pod_identity("cp1")?;
         let control_plane = disrupt()?;
         ensure!(
@@ -221,6 +214,14 @@ impl Cluster<'_> {
         let mut voters: Vec<_> = voters.map(|row| row[0].to_owned()).collect();
         voters.sort();
         Ok(voters)
+    }
+
+    fn expect_three_voters(&self, node: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.voters(node)? == CONTROL_PLANES,
+            "etcd does not have three voters"
+        );
+        Ok(())
     }
 
     /// Returns the stateful pod's UID and restart count, which change if it is recreated or
@@ -251,7 +252,7 @@ impl Cluster<'_> {
             .context("no machine holds the virtual IP")?;
         let rest: Vec<_> = CONTROL_PLANES.into_iter().filter(|m| *m != lost).collect();
         let before = self.members(rest[0])?;
-        self.machinectl(&["cluster", "stop", "ha", lost])?;
+        self.machinectl(&["cluster", "stop", self.name(), lost])?;
         until(600, "another machine to hold the virtual IP", || {
             Ok(self.virtual_ip_holder(&rest)?.is_some())
         })?;
@@ -269,11 +270,8 @@ impl Cluster<'_> {
             let now = self.kubectl(rest[0], &lease)?;
             Ok(renewed.get_or_insert_with(|| now.clone()) != &now)
         })?;
-        self.machinectl(&["cluster", "start", "ha", lost, "--wipe"])?;
-        ensure!(
-            self.voters(rest[0])? == CONTROL_PLANES,
-            "etcd does not have three voters"
-        );
+        self.machinectl(&["cluster", "start", self.name(), lost, "--wipe"])?;
+        self.expect_three_voters(rest[0])?;
         let id = |members: &str| {
             let row = members.lines().find(|line| line.starts_with(lost));
             row.and_then(|row| row.split_whitespace().nth(1))
@@ -290,7 +288,7 @@ impl Cluster<'_> {
     /// Loses two of the three control planes permanently, and recovers etcd from the third.
     fn recover_from_quorum_loss(&self) -> anyhow::Result<()> {
         for machine in ["cp2", "cp3"] {
-            self.machinectl(&["cluster", "stop", "ha", machine])?;
+            self.machinectl(&["cluster", "stop", self.name(), machine])?;
         }
         self.machinectl(&["etcd", "recover", "--from-data", "-n", "cp1"])?;
         self.machinectl(&["status", "--wait", "-n", "cp1", "--timeout", "1h"])?;
@@ -299,12 +297,8 @@ impl Cluster<'_> {
             "the lost machines are still etcd voters"
         );
         for machine in ["cp2", "cp3"] {
-            self.machinectl(&["cluster", "start", "ha", machine, "--wipe"])?;
+            self.machinectl(&["cluster", "start", self.name(), machine, "--wipe"])?;
         }
-        ensure!(
-            self.voters("cp1")? == CONTROL_PLANES,
-            "etcd does not have three voters"
-        );
-        Ok(())
+        self.expect_three_voters("cp1")
     }
 }

@@ -11,6 +11,9 @@ use sha2::{Digest, Sha256};
 /// Older entries are made again, long before a bootstrap token (24 hours) or a certificate in them expires.
 const MAX_AGE: Duration = Duration::from_secs(12 * 3600);
 
+/// The stages of one scenario take hours, and may be run on different days.
+const MAX_CLUSTER_AGE: Duration = Duration::from_secs(4 * 24 * 3600);
+
 /// Holds an entry's content. It gets this name only when it is complete.
 const COMPLETE: &str = "complete";
 const PARTIAL: &str = "partial";
@@ -44,6 +47,7 @@ pub(super) struct Cache {
     root: PathBuf,
     /// How many entries are kept. The least recently used are deleted first.
     capacity: usize,
+    max_age: Duration,
 }
 
 /// A complete entry. No other test changes or deletes it while this value exists.
@@ -58,6 +62,15 @@ impl Cache {
         Self::below(home, "machines", 6)
     }
 
+    /// Saved clusters, which take up to 6 GB each. They outlast the test that saves them, so
+    /// without `MACHINED_SNAPSHOTS` they are kept beside the tests' folders.
+    pub(super) fn clusters() -> Self {
+        Self {
+            max_age: MAX_CLUSTER_AGE,
+            ..Self::below(&crate::TestDir::parent(), "clusters", 4)
+        }
+    }
+
     /// Generated configs and keys.
     pub(super) fn files(home: &Path) -> Self {
         Self::below(home, "files", 32)
@@ -70,6 +83,7 @@ impl Cache {
         Self {
             root: root.join(name),
             capacity,
+            max_age: MAX_AGE,
         }
     }
 
@@ -80,7 +94,7 @@ impl Cache {
         create: impl FnOnce(&Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<Entry> {
         let entry = Entry::lock(self.root.join(key.finish()))?;
-        if !entry.is_fresh() {
+        if !entry.is_younger_than(self.max_age) {
             self.evict()?;
             let partial = entry.directory.join(PARTIAL);
             for leftover in [&entry.path(), &partial] {
@@ -96,6 +110,11 @@ impl Cache {
         Ok(entry)
     }
 
+    /// Deletes the entry for `key`, if there is one.
+    pub(super) fn remove(&self, key: Key) -> anyhow::Result<()> {
+        Entry::lock(self.root.join(key.finish()))?.remove()
+    }
+
     /// Deletes entries that are expired, incomplete or beyond the capacity, unless they are in use.
     fn evict(&self) -> anyhow::Result<()> {
         let directories = std::fs::read_dir(&self.root)?.flatten();
@@ -108,7 +127,7 @@ impl Cache {
         // One place is for the entry that is about to be created.
         let mut kept = 1;
         for entry in unused {
-            if entry.is_fresh() && kept < self.capacity {
+            if entry.is_younger_than(self.max_age) && kept < self.capacity {
                 kept += 1;
             } else {
                 entry.remove()?;
@@ -147,9 +166,9 @@ impl Entry {
         is_same_directory(&lock, &directory).then_some(Self { directory, lock })
     }
 
-    fn is_fresh(&self) -> bool {
+    fn is_younger_than(&self, max_age: Duration) -> bool {
         let created = self.path().metadata().and_then(|data| data.modified());
-        created.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < MAX_AGE))
+        created.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < max_age))
     }
 
     /// The directory with the entry's content.
@@ -184,6 +203,7 @@ mod tests {
         Cache {
             root: folder.path().to_owned(),
             capacity: 2,
+            max_age: MAX_AGE,
         }
     }
 
@@ -216,6 +236,16 @@ mod tests {
         });
         assert!(failed.is_err());
         assert_eq!(get(&cache, "a", "whole"), "whole");
+    }
+
+    #[test]
+    fn a_removed_entry_is_created_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let cache = cache(&folder);
+        cache.remove(Key::new("a")).unwrap();
+        get(&cache, "a", "old");
+        cache.remove(Key::new("a")).unwrap();
+        assert_eq!(get(&cache, "a", "new"), "new");
     }
 
     #[test]
