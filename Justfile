@@ -284,13 +284,13 @@ e2e-crossing: secrets-tools && (run-suite-from-1-35 "stories-crossing")
 
 # the same on four booted machines, under requests; has never run to its end | QEMU, 18 GB of RAM | over 3 h
 [private]
-e2e-crossing-ha: (run-suite-from-1-35 "stories-crossing-ha")
+e2e-crossing-ha filter="": (run-suite-from-1-35 "stories-crossing-ha" filter)
 
 # only the Kubernetes upgrade of crossing-ha | QEMU, 18 GB of RAM | 2 h
 [private]
-e2e-raising-ha: binaries qemu
+e2e-raising-ha filter="": binaries qemu
     image=$(MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 image/build.sh); \
-        just run-suite stories-raising-ha "" "" "$image"
+        just run-suite stories-raising-ha {{ quote(filter) }} "" "$image"
 
 # Kubernetes' conformance tests that have not passed on this image; FOCUS selects by name | root, QEMU, 10 GB of RAM | 3 h
 [private]
@@ -338,11 +338,11 @@ run-suite suite $FILTER="" options="" $MACHINED_IMAGE=(cache / "current-image") 
 
 # Runs a profile on an image with Kubernetes 1.35 and etcd 3.6, and a release that has the newest versions too.
 [private]
-run-suite-from-1-35 suite: binaries qemu
+run-suite-from-1-35 suite filter="": binaries qemu
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \
         image/release.sh target/releases-minors/0.0.1.release
     image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.35 ETCD_MINOR=3.6 image/build.sh); \
-        just run-suite {{ suite }} "" "" "$image" "$PWD/target/releases-minors"
+        just run-suite {{ suite }} {{ quote(filter) }} "" "$image" "$PWD/target/releases-minors"
 
 [private]
 stories-minor: image qemu (run-suite "stories-minor")

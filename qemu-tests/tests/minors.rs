@@ -2,36 +2,42 @@
 //! upgrade to a release that also bundles newer minor versions, and keep their current versions. A
 //! rollout then upgrades them to 1.37 and 3.7.
 //!
+//! The scenarios with four machines take hours without KVM, so each of their stages is a test.
+//!
 //! Pods must see the binaries of the machine's minor version, which is checked in kube-proxy's log.
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use qemu_tests::{
-    ApiRequests, Deadline, Image, LocalCluster, TestDir, UPGRADE_TIMEOUT, machinectl, release,
+    ApiRequests, Deadline, Image, LocalCluster, Stage, TestDir, UPGRADE_TIMEOUT, machinectl,
+    release,
 };
+
+/// The pause between queries of a rollout's status, which are expensive on an emulated machine.
+const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A cluster, and the names of its machines.
 struct MinorsCluster<'a> {
-    cluster: LocalCluster<'a>,
+    cluster: &'a LocalCluster<'a>,
     control_planes: &'static [&'static str],
     workers: &'static [&'static str],
 }
 
 impl<'a> MinorsCluster<'a> {
-    fn create(
-        test_dir: &'a TestDir,
-        control_planes: &'static [&'static str],
-        workers: &'static [&'static str],
-    ) -> anyhow::Result<Self> {
-        let cluster = LocalCluster::new(test_dir.path(), "minors")?;
-        let (image, oldest) = (Image::from_env()?, ["--kubernetes-version=v1.35"]);
-        cluster.create_upgradable(&image, control_planes.len(), workers.len(), &oldest)?;
-        Ok(Self {
+    fn highly_available(cluster: &'a LocalCluster<'a>) -> Self {
+        Self {
             cluster,
-            control_planes,
-            workers,
-        })
+            control_planes: &["cp1", "cp2", "cp3"],
+            workers: &["w1"],
+        }
+    }
+
+    fn create(&self) -> anyhow::Result<()> {
+        let (image, oldest) = (Image::from_env()?, ["--kubernetes-version=v1.35"]);
+        let (control_planes, workers) = (self.control_planes.len(), self.workers.len());
+        self.cluster
+            .create_upgradable(&image, control_planes, workers, &oldest)
     }
 
     /// Starts a rollout and waits for it, for up to `seconds` per machine.
@@ -43,6 +49,11 @@ impl<'a> MinorsCluster<'a> {
 
     fn upgrade_os(&self) -> anyhow::Result<()> {
         let done = self.rollout(&[&release("0.0.1")?], UPGRADE_TIMEOUT)?;
+        self.check_os_upgrade(&done)
+    }
+
+    /// `done` is the output of the command that waited for the OS rollout.
+    fn check_os_upgrade(&self, done: &str) -> anyhow::Result<()> {
         ensure!(
             done.contains("machinectl rollout start --etcd 3.7 --kubernetes v1.37"),
             "{done}"
@@ -56,7 +67,7 @@ impl<'a> MinorsCluster<'a> {
         self.check_versions("v1.35.", "3.6.")
     }
 
-    fn upgrade_etcd_and_kubernetes(&self) -> anyhow::Result<()> {
+    fn upgrade_etcd(&self) -> anyhow::Result<()> {
         self.rollout(&["--etcd", "3.7"], UPGRADE_TIMEOUT)?;
         // A kubelet keeps its connection even if that API server's etcd is down. Its lease updates
         // must not have failed.
@@ -66,7 +77,60 @@ impl<'a> MinorsCluster<'a> {
                 .machinectl(&["logs", "kubelet", "-n", worker])?;
             ensure!(!log.contains("Failed to update lease"), "{log}");
         }
-        self.upgrade_kubernetes()
+        Ok(())
+    }
+
+    /// Waits until the running rollout has reached `step`, and pauses it.
+    fn pause_rollout_at(&self, step: &str) -> anyhow::Result<()> {
+        self.wait_for_rollout(&format!("reach the step {step}"), |rollout| {
+            let mut steps = rollout["steps"].as_array().into_iter().flatten();
+            let position = steps.position(|name| name == step);
+            let position = position.with_context(|| format!("no step {step} in {rollout}"))?;
+            Ok(rollout["step"].as_u64() > Some(u64::try_from(position)?))
+        })?;
+        self.pause_rollout()
+    }
+
+    /// Pauses the rollout, and waits until no machine is being upgraded. Otherwise a machine's
+    /// timeout could expire while the cluster is saved.
+    fn pause_rollout(&self) -> anyhow::Result<()> {
+        self.cluster.machinectl(&["rollout", "pause"])?;
+        self.wait_for_rollout("pause", |rollout| {
+            let mut machines = rollout["machines"].as_array().into_iter().flatten();
+            let busy = machines.any(|m| m["state"] == "upgrading" || m["state"] == "proving");
+            Ok(rollout["state"] == "paused" && !busy)
+        })
+    }
+
+    /// Resumes the paused rollout, waits until it is done, and returns its final status.
+    fn finish_rollout(&self) -> anyhow::Result<String> {
+        self.cluster.machinectl(&["rollout", "resume"])?;
+        let wait = ["rollout", "status", "--wait"];
+        machinectl(self.cluster.home, &wait, 3 * UPGRADE_TIMEOUT)
+    }
+
+    /// Polls the rollout's status until `condition` holds. Fails if the rollout stops.
+    fn wait_for_rollout(
+        &self,
+        goal: &str,
+        condition: impl Fn(&serde_json::Value) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let deadline = Deadline::new(3 * UPGRADE_TIMEOUT, format!("the rollout to {goal}"));
+        loop {
+            // The query may fail while the machine that it reaches restarts a component.
+            let status = self
+                .cluster
+                .machinectl(&["rollout", "status", "-o", "json"]);
+            if let Ok(status) = &status {
+                let rollout: serde_json::Value = serde_json::from_str(status)?;
+                ensure!(rollout["state"] != "stopped", "{rollout}");
+                if condition(&rollout)? {
+                    return Ok(());
+                }
+            }
+            deadline.left().with_context(|| format!("{status:?}"))?;
+            std::thread::sleep(ROLLOUT_POLL_INTERVAL);
+        }
     }
 
     fn upgrade_kubernetes(&self) -> anyhow::Result<()> {
@@ -119,38 +183,194 @@ fn wait_for_version(
 fn an_update_keeps_kubernetes_and_etcd_versions_and_a_rollout_upgrades_them() -> anyhow::Result<()>
 {
     let test_dir = TestDir::new("minors")?;
-    let minors = MinorsCluster::create(&test_dir, &["cp1"], &[])?;
+    let cluster = LocalCluster::new(test_dir.path(), "minors")?;
+    let minors = MinorsCluster {
+        cluster: &cluster,
+        control_planes: &["cp1"],
+        workers: &[],
+    };
+    minors.create()?;
     minors.upgrade_os()?;
-    minors.upgrade_etcd_and_kubernetes()?;
-    drop(minors);
+    minors.upgrade_etcd()?;
+    minors.upgrade_kubernetes()?;
+    drop(cluster);
     test_dir.done();
     Ok(())
 }
 
-#[test]
-fn three_control_planes_upgrade_kubernetes_and_etcd_without_failed_requests() -> anyhow::Result<()>
-{
-    let test_dir = TestDir::new("minors-ha")?;
-    let minors = MinorsCluster::create(&test_dir, &["cp1", "cp2", "cp3"], &["w1"])?;
-    let requests = ApiRequests::start(&minors.cluster)?;
-    requests.expect_no_failures_during(|| minors.upgrade_os())?;
-    requests.expect_no_failures_during(|| minors.upgrade_etcd_and_kubernetes())?;
-    drop(minors);
-    test_dir.done();
-    Ok(())
+/// Runs `steps` on three control planes and a worker, and fails if an API request fails meanwhile.
+fn without_failed_requests(
+    cluster: &LocalCluster<'_>,
+    steps: impl FnOnce(&MinorsCluster<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let minors = MinorsCluster::highly_available(cluster);
+    ApiRequests::start(cluster)?.expect_no_failures_during(|| steps(&minors))
 }
 
-/// Runs only the Kubernetes upgrade from the previous test. The machines start on the release's
-/// image, and new etcd members use its newest etcd version.
-#[test]
-fn nodes_that_begin_on_the_release_upgrade_kubernetes_without_failed_requests() -> anyhow::Result<()>
-{
-    let test_dir = TestDir::new("raising-ha")?;
-    let minors = MinorsCluster::create(&test_dir, &["cp1", "cp2", "cp3"], &["w1"])?;
-    let requests = ApiRequests::start(&minors.cluster)?;
-    minors.check_versions("v1.35.", "3.7.")?;
-    requests.expect_no_failures_during(|| minors.upgrade_kubernetes())?;
-    drop(minors);
-    test_dir.done();
-    Ok(())
+/// The first half of the OS rollout. The second machine starts as soon as the first is done, and
+/// finishes before the pause takes effect.
+fn start_os_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        cluster.machinectl(&["rollout", "start", &release("0.0.1")?])?;
+        minors.wait_for_rollout("upgrade one machine", |rollout| {
+            Ok(rollout["done"].as_u64() > Some(0))
+        })?;
+        minors.pause_rollout()
+    })
+}
+
+fn finish_os_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        minors.check_os_upgrade(&minors.finish_rollout()?)
+    })
+}
+
+/// The first third of one rollout from Kubernetes 1.35 to 1.37.
+fn start_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        cluster.machinectl(&["rollout", "start", "--kubernetes", "v1.37"])?;
+        minors.pause_rollout_at("kube-apiserver v1.37")
+    })
+}
+
+fn continue_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        cluster.machinectl(&["rollout", "resume"])?;
+        minors.pause_rollout_at("kubelet v1.37")
+    })
+}
+
+fn finish_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        minors.finish_rollout()?;
+        minors.check_versions("v1.37.", "3.7.")
+    })
+}
+
+/// Upgrades the OS, etcd and Kubernetes on four machines, without a failed request. The tests run
+/// in the order of their names.
+mod crossing_ha {
+    use super::*;
+
+    static CREATE: Stage = Stage {
+        name: "crossing-ha-1",
+        after: None,
+        steps: |cluster| MinorsCluster::highly_available(cluster).create(),
+    };
+    static OS_STARTED: Stage = Stage {
+        name: "crossing-ha-2",
+        after: Some(&CREATE),
+        steps: start_os_rollout,
+    };
+    static OS: Stage = Stage {
+        name: "crossing-ha-3",
+        after: Some(&OS_STARTED),
+        steps: finish_os_rollout,
+    };
+    static ETCD: Stage = Stage {
+        name: "crossing-ha-4",
+        after: Some(&OS),
+        steps: |cluster| without_failed_requests(cluster, |minors| minors.upgrade_etcd()),
+    };
+    static CONTROL_PLANES_1_36: Stage = Stage {
+        name: "crossing-ha-5",
+        after: Some(&ETCD),
+        steps: start_kubernetes_rollout,
+    };
+    static CONTROL_PLANES_1_37: Stage = Stage {
+        name: "crossing-ha-6",
+        after: Some(&CONTROL_PLANES_1_36),
+        steps: continue_kubernetes_rollout,
+    };
+    static KUBELETS: Stage = Stage {
+        name: "crossing-ha-7",
+        after: Some(&CONTROL_PLANES_1_37),
+        steps: finish_kubernetes_rollout,
+    };
+
+    #[test]
+    fn stage_1_creates_the_cluster() -> anyhow::Result<()> {
+        CREATE.run_and_save()
+    }
+
+    #[test]
+    fn stage_2_starts_the_os_upgrade() -> anyhow::Result<()> {
+        OS_STARTED.run_and_save()
+    }
+
+    #[test]
+    fn stage_3_finishes_the_os_upgrade() -> anyhow::Result<()> {
+        OS.run_and_save()
+    }
+
+    #[test]
+    fn stage_4_upgrades_etcd() -> anyhow::Result<()> {
+        ETCD.run_and_save()
+    }
+
+    #[test]
+    fn stage_5_upgrades_the_control_planes_to_1_36() -> anyhow::Result<()> {
+        CONTROL_PLANES_1_36.run_and_save()
+    }
+
+    #[test]
+    fn stage_6_upgrades_the_control_planes_to_1_37() -> anyhow::Result<()> {
+        CONTROL_PLANES_1_37.run_and_save()
+    }
+
+    #[test]
+    fn stage_7_upgrades_the_kubelets() -> anyhow::Result<()> {
+        KUBELETS.run()
+    }
+}
+
+/// Runs only the Kubernetes upgrade of `crossing_ha`. The machines start on the release's image, and
+/// new etcd members use its newest etcd version.
+mod raising_ha {
+    use super::*;
+
+    static CREATE: Stage = Stage {
+        name: "raising-ha-1",
+        after: None,
+        steps: |cluster| {
+            let minors = MinorsCluster::highly_available(cluster);
+            minors.create()?;
+            minors.check_versions("v1.35.", "3.7.")
+        },
+    };
+    static CONTROL_PLANES_1_36: Stage = Stage {
+        name: "raising-ha-2",
+        after: Some(&CREATE),
+        steps: start_kubernetes_rollout,
+    };
+    static CONTROL_PLANES_1_37: Stage = Stage {
+        name: "raising-ha-3",
+        after: Some(&CONTROL_PLANES_1_36),
+        steps: continue_kubernetes_rollout,
+    };
+    static KUBELETS: Stage = Stage {
+        name: "raising-ha-4",
+        after: Some(&CONTROL_PLANES_1_37),
+        steps: finish_kubernetes_rollout,
+    };
+
+    #[test]
+    fn stage_1_creates_the_cluster() -> anyhow::Result<()> {
+        CREATE.run_and_save()
+    }
+
+    #[test]
+    fn stage_2_upgrades_the_control_planes_to_1_36() -> anyhow::Result<()> {
+        CONTROL_PLANES_1_36.run_and_save()
+    }
+
+    #[test]
+    fn stage_3_upgrades_the_control_planes_to_1_37() -> anyhow::Result<()> {
+        CONTROL_PLANES_1_37.run_and_save()
+    }
+
+    #[test]
+    fn stage_4_upgrades_the_kubelets() -> anyhow::Result<()> {
+        KUBELETS.run()
+    }
 }

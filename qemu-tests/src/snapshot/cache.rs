@@ -62,7 +62,7 @@ impl Cache {
         Self::below(home, "machines", 6)
     }
 
-    /// Saved clusters, which take up to 6 GB each. They outlast the test that saves them, so
+    /// Saved clusters, which take several GB each. They outlast the test that saves them, so
     /// without `MACHINED_SNAPSHOTS` they are kept beside the tests' folders.
     pub(super) fn clusters() -> Self {
         Self {
