@@ -222,7 +222,7 @@ e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) se
     @.ci/tool docker-registry >/dev/null
     @.ci/setup storage
 
-# three control planes and a worker: lost machines, and an upgrade under requests | QEMU, 18 GB of RAM | over 2 h
+# three control planes and a worker: lost machines, and reboots and an upgrade under requests | QEMU, 18 GB of RAM | 3 h
 [private]
 e2e-ha filter="": test-images (run-suite "stories-ha" filter)
 
@@ -233,7 +233,7 @@ e2e-previous-release: binaries qemu
     image=$(qemu-tests/earlier-image.sh 0.0.1); agent=$(qemu-tests/earlier-agent.sh); \
         PREVIOUS_MACHINECTL="${agent%/*}/machinectl" just run-suite previous-release "" --no-capture "$image" "$PWD/target/releases-current"
 
-# HTTP boot, install and upgrade with Secure Boot | QEMU | under 1 h
+# HTTP boot, install and upgrade with Secure Boot | QEMU | 25 min
 [private]
 e2e-secure-boot: binaries qemu nextest
     .ci/tool virt-firmware >/dev/null
