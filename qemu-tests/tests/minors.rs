@@ -207,8 +207,8 @@ fn without_failed_requests(
     ApiRequests::start(cluster)?.expect_no_failures_during(|| steps(&minors))
 }
 
-/// The first half of the OS rollout. The second machine starts as soon as the first is done, and
-/// finishes before the pause takes effect.
+/// Starts the OS rollout, and pauses it after the first machine. If the second machine has started
+/// its upgrade by then, that upgrade finishes too.
 fn start_os_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     without_failed_requests(cluster, |minors| {
         cluster.machinectl(&["rollout", "start", &release("0.0.1")?])?;
@@ -225,7 +225,7 @@ fn finish_os_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     })
 }
 
-/// The first third of one rollout from Kubernetes 1.35 to 1.37.
+/// Starts a rollout from Kubernetes 1.35 to 1.37, and pauses it when the control planes run 1.36.
 fn start_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     without_failed_requests(cluster, |minors| {
         cluster.machinectl(&["rollout", "start", "--kubernetes", "v1.37"])?;
@@ -245,6 +245,42 @@ fn finish_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
         minors.finish_rollout()?;
         minors.check_versions("v1.37.", "3.7.")
     })
+}
+
+/// Defines stages 5 to 7 of a suite, which upgrade Kubernetes on the cluster from stage `$previous`.
+macro_rules! kubernetes_stages {
+    ($suite:literal, $previous:ident) => {
+        static CONTROL_PLANES_1_36: Stage = Stage {
+            name: concat!($suite, "-5"),
+            after: Some(&$previous),
+            steps: start_kubernetes_rollout,
+        };
+        static CONTROL_PLANES_1_37: Stage = Stage {
+            name: concat!($suite, "-6"),
+            after: Some(&CONTROL_PLANES_1_36),
+            steps: continue_kubernetes_rollout,
+        };
+        static KUBELETS: Stage = Stage {
+            name: concat!($suite, "-7"),
+            after: Some(&CONTROL_PLANES_1_37),
+            steps: finish_kubernetes_rollout,
+        };
+
+        #[test]
+        fn stage_5_upgrades_the_control_planes_to_1_36() -> anyhow::Result<()> {
+            CONTROL_PLANES_1_36.run_and_save()
+        }
+
+        #[test]
+        fn stage_6_upgrades_the_control_planes_to_1_37() -> anyhow::Result<()> {
+            CONTROL_PLANES_1_37.run_and_save()
+        }
+
+        #[test]
+        fn stage_7_upgrades_the_kubelets() -> anyhow::Result<()> {
+            KUBELETS.run()
+        }
+    };
 }
 
 /// Upgrades the OS, etcd and Kubernetes on four machines, without a failed request. The tests run
@@ -272,21 +308,6 @@ mod crossing_ha {
         after: Some(&OS),
         steps: |cluster| without_failed_requests(cluster, |minors| minors.upgrade_etcd()),
     };
-    static CONTROL_PLANES_1_36: Stage = Stage {
-        name: "crossing-ha-5",
-        after: Some(&ETCD),
-        steps: start_kubernetes_rollout,
-    };
-    static CONTROL_PLANES_1_37: Stage = Stage {
-        name: "crossing-ha-6",
-        after: Some(&CONTROL_PLANES_1_36),
-        steps: continue_kubernetes_rollout,
-    };
-    static KUBELETS: Stage = Stage {
-        name: "crossing-ha-7",
-        after: Some(&CONTROL_PLANES_1_37),
-        steps: finish_kubernetes_rollout,
-    };
 
     #[test]
     fn stage_1_creates_the_cluster() -> anyhow::Result<()> {
@@ -308,24 +329,11 @@ mod crossing_ha {
         ETCD.run_and_save()
     }
 
-    #[test]
-    fn stage_5_upgrades_the_control_planes_to_1_36() -> anyhow::Result<()> {
-        CONTROL_PLANES_1_36.run_and_save()
-    }
-
-    #[test]
-    fn stage_6_upgrades_the_control_planes_to_1_37() -> anyhow::Result<()> {
-        CONTROL_PLANES_1_37.run_and_save()
-    }
-
-    #[test]
-    fn stage_7_upgrades_the_kubelets() -> anyhow::Result<()> {
-        KUBELETS.run()
-    }
+    kubernetes_stages!("crossing-ha", ETCD);
 }
 
-/// Runs only the Kubernetes upgrade of `crossing_ha`. The machines start on the release's image, and
-/// new etcd members use its newest etcd version.
+/// Like `crossing_ha`, but without stages 2 to 4. The machines start on the release's image, and new
+/// etcd members use its newest etcd version.
 mod raising_ha {
     use super::*;
 
@@ -338,39 +346,11 @@ mod raising_ha {
             minors.check_versions("v1.35.", "3.7.")
         },
     };
-    static CONTROL_PLANES_1_36: Stage = Stage {
-        name: "raising-ha-2",
-        after: Some(&CREATE),
-        steps: start_kubernetes_rollout,
-    };
-    static CONTROL_PLANES_1_37: Stage = Stage {
-        name: "raising-ha-3",
-        after: Some(&CONTROL_PLANES_1_36),
-        steps: continue_kubernetes_rollout,
-    };
-    static KUBELETS: Stage = Stage {
-        name: "raising-ha-4",
-        after: Some(&CONTROL_PLANES_1_37),
-        steps: finish_kubernetes_rollout,
-    };
 
     #[test]
     fn stage_1_creates_the_cluster() -> anyhow::Result<()> {
         CREATE.run_and_save()
     }
 
-    #[test]
-    fn stage_2_upgrades_the_control_planes_to_1_36() -> anyhow::Result<()> {
-        CONTROL_PLANES_1_36.run_and_save()
-    }
-
-    #[test]
-    fn stage_3_upgrades_the_control_planes_to_1_37() -> anyhow::Result<()> {
-        CONTROL_PLANES_1_37.run_and_save()
-    }
-
-    #[test]
-    fn stage_4_upgrades_the_kubelets() -> anyhow::Result<()> {
-        KUBELETS.run()
-    }
+    kubernetes_stages!("raising-ha", CREATE);
 }

@@ -14,7 +14,8 @@ use crate::{Image, LocalCluster, TestDir, binary};
 
 const CLUSTER_NAME: &str = "ha";
 
-/// One part of a scenario on a local cluster.
+/// One step of a long end-to-end test, such as creating a cluster of VMs or upgrading its OS. Each
+/// stage runs as a separate test.
 pub struct Stage {
     /// A unique name, which is used for the test's directory and for the snapshot.
     pub name: &'static str,
