@@ -240,7 +240,7 @@ e2e-secure-boot: binaries qemu nextest
     MACHINED_BINARY={{ quote(bin) }}/machined image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
         'qemu-tests/releases.sh "$0" 0.0.1 && just run-suite stories-secure "" "" "$MACHINED_IMAGE" "$0"' "$PWD/target/releases-signed"
 
-# a GPU, LVM and gVisor through reboots and an upgrade, and an extension that crashes the kernel | QEMU | 40 min
+# a GPU, LVM and gVisor through reboots and an upgrade, and an extension that crashes the kernel | QEMU | 30 min
 [private]
 e2e-extensions filter="": image qemu
     MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/crash
