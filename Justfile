@@ -267,10 +267,13 @@ e2e-s3: nextest
     .ci/tool versitygw >/dev/null
     cargo nextest run {{ without_e2e }} --profile storage
 
-# RUNS joins of three control planes under random kills and power cuts; NETNS_SEED replays one | root | 1 min a run, 100 runs
+# RUNS joins of three control planes under random kills and power cuts; NETNS_SEED sets the first seed | root | 1 min a run, 100 runs
 [private]
-e2e-kills $NETNS_RUNS="100":
-    just run-suite kills "" --no-capture
+e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", datetime("%s")):
+    @[[ $RUNS =~ ^[1-9][0-9]{0,5}$ ]] || { echo "e2e kills: the number of runs must be from 1 to 999999, not '$RUNS'" >&2; exit 2; }
+    @[[ $NETNS_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || { echo "e2e kills: NETNS_SEED must be a number of at most 18 digits, not '$NETNS_SEED'" >&2; exit 2; }
+    # Batches of 25 runs keep each test well below an hour.
+    for ((left = RUNS; left > 0; left -= 25, NETNS_SEED += 25)); do NETNS_RUNS=$((left < 25 ? left : 25)) just run-suite kills "" --no-capture; done
 
 # adapters, namespaces and one booted machine on each older Kubernetes minor version | root, QEMU | 30 min a version
 [private]

@@ -1,8 +1,8 @@
 //! Three control planes join in parallel while agents and etcd members are killed and machines lose
 //! power, repeatedly and at random. The faults may only delay the cluster.
 //!
-//! `NETNS_SEED` replays a run's random choices, and `NETNS_RUNS` sets the number of runs. Without
-//! either, there is one run with a fixed seed.
+//! `NETNS_RUNS` sets the number of runs, and `NETNS_SEED` the seed of the first run. The default
+//! of both is 1. Each further run uses the next seed.
 
 use std::time::Duration;
 
@@ -29,16 +29,11 @@ fn joins_survive_kills_and_power_cuts() -> anyhow::Result<()> {
         })
         .transpose()
     };
-    let runs = number("NETNS_RUNS")?;
-    let seed = match (number("NETNS_SEED")?, runs) {
-        (Some(seed), _) => seed,
-        (None, Some(_)) => std::time::UNIX_EPOCH.elapsed()?.as_secs(),
-        (None, None) => 1,
-    };
-    let runs = runs.unwrap_or(1);
-    for seed in seed..seed + runs {
+    let runs = number("NETNS_RUNS")?.unwrap_or(1);
+    let first_seed = number("NETNS_SEED")?.unwrap_or(1);
+    for seed in first_seed..first_seed + runs {
         eprintln!("NETNS_SEED={seed}");
-        run(seed).with_context(|| format!("replay with NETNS_SEED={seed} NETNS_RUNS=1"))?;
+        run(seed).with_context(|| format!("replay with: NETNS_SEED={seed} just e2e kills 1"))?;
     }
     Ok(())
 }
