@@ -55,7 +55,17 @@ fn argument_row(argument: &Arg) -> String {
     if let Some(variable) = argument.get_env() {
         write!(text, "<br>Environment: `{}`.", variable.display()).unwrap();
     }
-    format!("| `{}` | {text} |\n", name.join(" "))
+    format!("| {} | {text} |\n", code_in_table(&name.join(" ")))
+}
+
+/// Formats code for a table cell. Between backticks, GitHub ends the cell at `|` and MkDocs shows
+/// the backslash of `\|`, so code with that character is written as HTML.
+fn code_in_table(code: &str) -> String {
+    if code.contains('|') {
+        format!("<code>{}</code>", code.replace('|', "&#124;"))
+    } else {
+        format!("`{code}`")
+    }
 }
 
 /// Appends the section of the command at `path`, such as `config get`, and of its subcommands.
