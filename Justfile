@@ -90,7 +90,7 @@ sim count="100000": nextest
 fuzz seconds="300":
     cargo fuzz --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-fuzz </dev/null
     mkdir -p target/fuzz-corpus
-    find agent/config/tests/documents -name '*.yaml' -exec cp -t target/fuzz-corpus {} +
+    find agent/config/tests/documents -name '*.yaml' -exec cp --parents -t target/fuzz-corpus {} +
     cargo +nightly fuzz run --fuzz-dir agent/config/fuzz --target-dir target/fuzz read target/fuzz-corpus -- \
         -max_len=65536 -max_total_time={{ seconds }} -timeout=20
 
