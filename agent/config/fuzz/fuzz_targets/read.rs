@@ -5,9 +5,9 @@
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    match machine_config::read(bytes) {
-        Ok(bundle) => drop(bundle.redacted()),
+    match machine_config::parse_and_validate(bytes) {
+        Ok(bundle) => drop(bundle.redacted_yaml()),
         Err(problems) => assert!(problems.len() > 0 && !problems.to_string().is_empty()),
     }
-    let _ = machine_config::read_secrets(bytes);
+    let _ = machine_config::parse_secrets_file(bytes);
 });
