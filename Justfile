@@ -269,7 +269,7 @@ e2e-s3: nextest
 
 # RUNS joins of three control planes under random kills and power cuts; NETNS_SEED sets the first seed | root | 1 min a run, 100 runs
 [private]
-e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", datetime("%s")):
+e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", `date +%s`):
     @[[ $RUNS =~ ^[1-9][0-9]{0,5}$ ]] || { echo "e2e kills: the number of runs must be from 1 to 999999, not '$RUNS'" >&2; exit 2; }
     @[[ $NETNS_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || { echo "e2e kills: NETNS_SEED must be a number of at most 18 digits, not '$NETNS_SEED'" >&2; exit 2; }
     # Batches of 25 runs keep each test well below an hour.
