@@ -181,8 +181,23 @@ keys_serial() {
 # short_hash: sixteen hex digits for what is on stdin.
 short_hash() { sha256sum | cut -c1-16; }
 
-# keep_newest N DIRECTORY: prunes old results; half-made ones (dot names) are left to their makers.
+# images_in_use: prints the current image, and the image of each local cluster, including the demos. A local cluster's disks hold
+# only their differences from its image, so the cluster cannot start without the image.
+images_in_use() {
+    local record
+    readlink -f "$cache_root/current-image" || true
+    for record in "${XDG_STATE_HOME:-$HOME/.local/state}"/{,machined-demo*/}machinectl/clusters/*/cluster.json; do
+        jq -r '.boots.image // empty' "$record" 2>/dev/null || true
+    done
+}
+
+# keep_newest N DIRECTORY: prunes old results, except images that are in use; half-made ones (dot names) are left to their makers.
 keep_newest() {
+    local old in_use
+    in_use=$(images_in_use)
     find "$2" -mindepth 1 -maxdepth 1 -type d ! -name '.*' -printf '%T@ %p\n' |
-        sort -rn | tail -n "+$(($1 + 1))" | cut -d' ' -f2- | xargs -r -d '\n' rm -rf --
+        sort -rn | tail -n "+$(($1 + 1))" | cut -d' ' -f2- |
+        while IFS= read -r old; do
+            grep -qxF -- "$(readlink -f "$old")" <<<"$in_use" || rm -rf -- "$old"
+        done
 }
