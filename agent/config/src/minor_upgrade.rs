@@ -138,4 +138,19 @@ cluster:
         }
         assert!(all[0].starts_with("14:"), "{all:?}");
     }
+
+    #[test]
+    fn reports_an_admission_plugin_removed_by_a_kubernetes_upgrade() {
+        let (head, _) = CONFIG.split_once("  scheduler:").unwrap();
+        let config = head.replace("v1.35", "v1.36")
+            + "  apiServer: {extraArgs: {disable-admission-plugins: JobValidation}}\n";
+        assert!(crate::parse_and_validate(config.as_bytes()).is_ok());
+        let (from, to) = ("v1.36.8".parse().unwrap(), "v1.37.3".parse().unwrap());
+        let problems = minor_upgrade_problems(config.as_bytes(), from, to);
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert!(
+            problems[0].contains("JobValidation was removed in v1.37"),
+            "{problems:?}"
+        );
+    }
 }

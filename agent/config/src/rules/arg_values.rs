@@ -52,12 +52,14 @@ const ADMISSION_PLUGINS: [&str; 39] = [
 ];
 
 /// The removed admission plugins, each with the first Kubernetes minor version that lacks it.
-const REMOVED_ADMISSION_PLUGINS: [(&str, u16); 5] = [
+const REMOVED_ADMISSION_PLUGINS: [(&str, u16); 7] = [
     ("DenyEscalatingExec", 21),
     ("DenyExecOnPrivileged", 21),
     ("PodSecurityPolicy", 25),
     ("SecurityContextDeny", 30),
     ("PersistentVolumeLabel", 31),
+    ("JobValidation", 37),
+    ("PodGroupWorkloadExists", 37),
 ];
 
 /// Flags whose value is a comma-separated list that the component does not trim: spaces become part
@@ -203,6 +205,10 @@ mod tests {
         );
         assert_eq!(plugins("PersistentVolumeLabel", "v1.30.0"), "");
         assert!(plugins("PersistentVolumeLabel", "v1.31.0").contains("was removed in v1.31"));
+        for only_in_1_36 in ["JobValidation", "PodGroupWorkloadExists"] {
+            assert_eq!(plugins(only_in_1_36, "v1.36.8"), "");
+            assert!(plugins(only_in_1_36, "v1.37.3").contains("was removed in v1.37"));
+        }
         let modes = |program, value| error(program, "authorization-mode", value, "v1.37.3");
         assert_eq!(
             [modes(ApiServer, "Node,RBAC"), modes(Kubelet, "Webhook")],
@@ -234,9 +240,11 @@ mod tests {
             let (list, _) = list.split_once('.').unwrap();
             let list: Vec<_> = list.split(", ").collect();
             assert!(list.len() > 30, "{list:?}");
-            for plugin in &list {
-                assert!(super::ADMISSION_PLUGINS.contains(plugin), "{plugin}");
-            }
+            let version = std::env::var("KUBERNETES_VERSION").unwrap();
+            let version = version.parse().unwrap();
+            let rejected = |plugin: &&str| super::check_admission_plugin(plugin, version).is_err();
+            let rejected: Vec<_> = list.into_iter().filter(rejected).collect();
+            assert!(rejected.is_empty(), "{rejected:?}");
         }
     }
 }
