@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod cluster;
 pub mod data;
+mod empty_log;
 mod error;
 pub mod leadership_backoff;
 pub(crate) mod locked_secrets;

@@ -9,7 +9,7 @@ mod records;
 use serde::Serialize;
 
 use crate::membership::{EtcdMember, MemberId};
-pub use etcd::{ObservedEtcd, SlowWalSyncStats};
+pub use etcd::{EmptyEtcdLog, ObservedEtcd, SlowWalSyncStats};
 pub use host::{
     FileSystemSpace, ObservedFile, ObservedHost, ObservedLeafCertificate, ObservedUnit, PodRoute,
 };

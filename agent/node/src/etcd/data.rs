@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use machine_plan::etcd_operation::RecoverySource;
-use machine_plan::observed::{EtcdRestoreProgress, Probe};
+use machine_plan::observed::{EmptyEtcdLog, EtcdRestoreProgress, Probe};
 use machine_plan::render::ETCD_DATA_DIR;
 use machine_plan::snapshot::{
     EncryptedValue, SnapshotError, SnapshotMinorVersions, read_snapshot_minor_versions,
@@ -15,6 +15,7 @@ use machine_plan::snapshot::{
 };
 use rustix::fs::{FlockOperation, flock};
 
+use super::empty_log;
 use crate::NodeError;
 use crate::durable;
 use crate::ledger::{Ledger, LedgerError};
@@ -63,6 +64,14 @@ impl EtcdDataDir {
         }
     }
 
+    /// Reports a write-ahead log that has stayed empty since etcd's first start.
+    pub fn probe_empty_log(&self) -> Option<EmptyEtcdLog> {
+        empty_log::has_stayed_empty(&self.0).then(|| match self.probe_database_file_lock() {
+            Probe::Absent => EmptyEtcdLog::Unused,
+            _ => EmptyEtcdLog::InUse,
+        })
+    }
+
     /// Returns how far the given recovery operation has restored its data.
     pub fn restore_progress(&self, operation_id: &str) -> EtcdRestoreProgress {
         let complete = self.complete_restore_dir(operation_id);
@@ -74,13 +83,15 @@ impl EtcdDataDir {
         }
     }
 
-    /// Returns the IDs of the operations that have set data aside, oldest first.
+    /// Returns the IDs of the operations that have set data aside, oldest first. Empty logs are
+    /// left out, because nothing can be recovered from them.
     pub fn list_operations_that_moved_data_aside(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let operation_ids =
             names.filter_map(|name| Some(name.strip_prefix(SET_ASIDE_PREFIX)?.to_owned()));
         let mut operation_ids: Vec<_> = operation_ids
+            .filter(|operation_id| !operation_id.starts_with(EmptyEtcdLog::SET_ASIDE_PREFIX))
             .filter(|operation_id| database_in(&self.set_aside_dir(operation_id)).exists())
             .collect();
         operation_ids.sort_by_key(|operation_id| {

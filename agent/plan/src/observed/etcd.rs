@@ -16,6 +16,9 @@ pub struct ObservedEtcd {
     /// Whether etcd's data directory contains a member's data.
     #[serde(rename = "etcd_data")]
     pub data: Probe<()>,
+    /// Present if etcd's write-ahead log has stayed empty since etcd's first start.
+    #[serde(rename = "etcd_empty_log", skip_serializing_if = "Option::is_none")]
+    pub empty_log: Option<EmptyEtcdLog>,
     /// The health check of this machine's etcd. `Absent` means that nothing is listening.
     #[serde(rename = "etcd_health")]
     pub health: Probe<()>,
@@ -62,6 +65,21 @@ pub struct ObservedEtcd {
     pub maintenance_lock: Probe<ObservedLock>,
     /// The state of etcd backups.
     pub backups: ObservedBackups,
+}
+
+/// The state of a write-ahead log without any Raft entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EmptyEtcdLog {
+    /// An etcd process has the data open, or that cannot be ruled out.
+    InUse,
+    /// No etcd process has the data open.
+    Unused,
+}
+
+impl EmptyEtcdLog {
+    /// The start of the operation ID under which such a log is set aside.
+    pub const SET_ASIDE_PREFIX: &str = "empty-log-";
 }
 
 /// Statistics on slow write-ahead log syncs of an etcd member. Every etcd write waits for such a

@@ -12,7 +12,7 @@ use super::etcd_address::{
     check_cloned_disk, find_local_member_by_id_or_name, has_unspecified_ip,
     is_listed_at_wrong_address, plan_address_change, responds_at_current_address,
 };
-use super::etcd_bootstrap::plan_bootstrap;
+use super::etcd_bootstrap::{plan_bootstrap, plan_empty_log_removal};
 use super::etcd_dedicated::{no_etcd_peer_verdict, plan_external_etcd};
 use super::etcd_members::{find_member_by_id, promote_if_caught_up};
 use super::etcd_restart::plan_api_server_stop_before_etcd_restart;
@@ -58,6 +58,12 @@ pub(super) fn plan_local_etcd_member(ctx: &StageContext<'_>) -> Verdict {
             ));
         }
     };
+    if let Some(log) = observed.etcd.empty_log
+        && observed.orders.bootstrap_ordered
+        && stored.is_none()
+    {
+        return plan_empty_log_removal(ctx, log);
+    }
     match (&observed.etcd.data, stored) {
         (Probe::Unreadable(why), _) => Verdict::waiting(format!(
             "cannot check whether this machine has etcd data: {why}"

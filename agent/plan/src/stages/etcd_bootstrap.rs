@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::context::StageContext;
 use super::etcd_operation::PEER_STARTUP_WAIT;
 use super::etcd_start::{plan_etcd_start, plan_etcd_stop};
+use crate::action::Action;
 use crate::files::RenderedFile;
+use crate::observed::EmptyEtcdLog;
 use crate::verdict::Verdict;
 
 /// The age after which a bootstrap request counts as stale, because the operator may have
@@ -48,4 +50,22 @@ pub(super) fn plan_bootstrap(ctx: &StageContext<'_>, manifest: &RenderedFile) ->
             "machinectl etcd join -n {name} cancels the bootstrap and joins the existing cluster"
         ),
     )
+}
+
+/// Stops etcd and sets its data aside, so that the bootstrap starts again. etcd was interrupted
+/// before it wrote its first Raft entry, so it has never served a request, and it cannot start from
+/// that log.
+pub(super) fn plan_empty_log_removal(ctx: &StageContext<'_>, log: EmptyEtcdLog) -> Verdict {
+    let stops = plan_etcd_stop(ctx);
+    if !stops.is_empty() {
+        return Verdict::from_actions(stops);
+    }
+    match log {
+        EmptyEtcdLog::InUse => Verdict::waiting(
+            "etcd's first start was interrupted: waiting for etcd to stop before starting it again",
+        ),
+        EmptyEtcdLog::Unused => Verdict::from_actions(vec![Action::SetEtcdAside {
+            order: format!("{}{}", EmptyEtcdLog::SET_ASIDE_PREFIX, ctx.now),
+        }]),
+    }
 }

@@ -11,12 +11,13 @@ mod recover;
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
 use rand::RngExt;
 
 use crate::crash_matrix::{assert_tested_cells, kind};
+use crate::etcd::empty_log::tests::{EMPTY_LOG, write_log};
 use crate::testing::control_plane::etcd_tool;
 use crate::testing::within;
 use machines::{CLUSTER_TIMEOUT, Machines, spawn_agent};
@@ -87,6 +88,30 @@ async fn three_members_join_despite_kills_and_a_wiped_member_rejoins() {
     }
     check_snapshot_is_complete(&machines).await;
     check_leadership_transfer(&machines).await;
+}
+
+#[tokio::test]
+async fn bootstrap_finishes_if_etcd_was_killed_before_its_first_log_entry() {
+    let mut machines = Machines::new();
+    let first = std::sync::Arc::clone(&machines.machines[0]);
+    first.ledger.request_bootstrap("test").unwrap();
+    // The log is recent, so etcd is started on it first.
+    let data_dir = std::path::PathBuf::from(first.path("/var/lib/etcd"));
+    write_log(&data_dir, EMPTY_LOG, SystemTime::now());
+    let hangs = async |_: &mut Machines| {
+        first.data.probe_empty_log() == Some(machine_plan::observed::EmptyEtcdLog::InUse)
+    };
+    machines.until("etcd to hang on the empty log", hangs).await;
+    let stored = async |_: &mut Machines| first.ledger.etcd_membership().unwrap().is_some();
+    machines.until("the first member", stored).await;
+    machines.until_three_voters().await;
+    assert_eq!(first.data.probe_empty_log(), None);
+    assert!(
+        first
+            .data
+            .list_operations_that_moved_data_aside()
+            .is_empty()
+    );
 }
 
 #[tokio::test]

@@ -79,6 +79,7 @@ impl EtcdProbeResults {
             // Check for data after listing the members. Otherwise a member that started in between
             // would be listed by name but appear to have lost its data.
             data: files::probe_local_etcd_data(),
+            empty_log: node.etcd_data.probe_empty_log(),
             health: self.health,
             listens: self.external_etcd,
             membership: probe_membership(&node.ledger),

@@ -7,7 +7,7 @@ use super::*;
 use crate::desired::DesiredState;
 use crate::facts::HostFacts;
 use crate::membership::MemberId;
-use crate::observed::ObservedState;
+use crate::observed::{EmptyEtcdLog, ObservedState};
 use crate::stages::etcd_bootstrap::STALE_BOOTSTRAP_AGE;
 use crate::stages::etcd_operation::PEER_STARTUP_WAIT;
 use crate::stages::{Stage, plan_single_stage};
@@ -208,6 +208,44 @@ fn old_bootstrap_request_waits_after_boot_and_is_blocked_if_a_peer_has_bootstrap
     // Once etcd has data, it keeps running.
     observed.etcd.data = Probe::Seen(());
     assert_eq!(plan(&observed), "Settled");
+}
+
+#[test]
+fn empty_log_is_set_aside_only_during_a_bootstrap_and_after_etcd_has_stopped() {
+    let desired = desired(None);
+    let manifest = desired.etcd.start.as_ref().unwrap();
+    let plan = |observed: &ObservedState| {
+        describe_verdict(&plan_single_stage(Stage::Etcd, &desired, observed, 7).unwrap())
+    };
+    let mut observed = ObservedState::default();
+    observed.orders.bootstrap_ordered = true;
+    observed.etcd.data = Probe::Seen(());
+    observed.etcd.empty_log = Some(EmptyEtcdLog::Unused);
+    let observed_file = crate::observed::ObservedFile {
+        digest: manifest.digest(),
+        mode: manifest.mode,
+    };
+    observed.host.files = [(manifest.path.clone(), Probe::Seen(observed_file))].into();
+    assert_eq!(plan(&observed), format!("remove {}", manifest.path));
+    observed.host.files.clear();
+    assert_eq!(
+        plan(&observed),
+        "set etcd's data aside (operation empty-log-7)"
+    );
+
+    let mut running = observed.clone();
+    running.etcd.empty_log = Some(EmptyEtcdLog::InUse);
+    assert!(plan(&running).contains("waiting for etcd to stop"));
+
+    // A member that has joined another cluster receives its entries from the leader.
+    let mut without_request = observed.clone();
+    without_request.orders.bootstrap_ordered = false;
+    let added = members(&["a cp1 a 100", "b _ own l-"]);
+    let joined = EtcdMembershipRecord::from_member_list(&added, MemberId(0xb), "own", false);
+    observed.etcd.membership = Probe::Seen(joined);
+    for observed in [without_request, observed] {
+        assert_eq!(plan(&observed), format!("write {}", manifest.path));
+    }
 }
 
 #[test]

@@ -184,6 +184,7 @@ impl EtcdMachine {
         } else {
             Probe::Absent
         };
+        observed.etcd.empty_log = self.data.probe_empty_log();
         observed.host.boot = crate::boot::boot_id();
         observed.host.up = crate::boot::uptime();
         observed.etcd.membership = membership.map_or(Probe::Absent, Probe::Seen);
@@ -251,7 +252,8 @@ impl EtcdMachine {
                 }
             }
         }
-        if self.has_etcd_data() && self.ledger.is_bootstrapping() {
+        // Like the agent, finish a bootstrap only after etcd has responded.
+        if self.ledger.is_bootstrapping() && self.ledger.etcd_membership().unwrap().is_some() {
             self.ledger.finish_bootstrap().unwrap();
         }
         self.last_status.lock().unwrap().clear();
