@@ -56,24 +56,20 @@ fn skip_record(log: &[u8], expected_type: u8) -> Option<&[u8]> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::io::Write;
     use std::time::SystemTime;
 
     use super::*;
     use crate::testing::Scratch;
 
-    /// The log of an etcd 3.7 that was killed as soon as the file existed.
-    pub(crate) const EMPTY_LOG: &[u8] = b"\
-        \x04\0\0\0\0\0\0\x84\x08\x04\x10\0\0\0\0\0\
-        \x1d\0\0\0\0\0\0\x83\x08\x01\x10\x8d\x9c\xf9\x16\x1a\
-        \x14\x08\xc0\xc0\xca\xaf\xc1\xba\x96\x89\x2e\x10\x87\xd5\xed\xba\
-        \x8f\xd5\x9d\xc1\x04\0\0\0\x0e\0\0\0\0\0\0\x82\
-        \x08\x05\x10\x87\x8c\xc5\x8d\x0d\x1a\x04\x08\0\x10\0\0\0";
+    /// The log of an etcd 3.7 that was killed as soon as the file existed, without its unused part.
+    pub(crate) const EMPTY_LOG: &[u8] = include_bytes!("empty.wal");
 
     pub(crate) fn write_log(data_dir: &Path, content: &[u8], modified: SystemTime) {
         let path = data_dir.join(FIRST_LOG_FILE);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, content).unwrap();
-        let file = std::fs::File::open(&path).unwrap();
+        let mut file = std::fs::File::create(&path).unwrap();
+        file.write_all(content).unwrap();
         file.set_modified(modified).unwrap();
     }
 
