@@ -16,6 +16,9 @@ export PATH := env("PATH") + ":" + cache / "tools/bin"
 # A backtrace would push a failed test's error out of the end of the log.
 export RUST_LIB_BACKTRACE := "0"
 
+# Property tests try the same inputs in every run, so a failure can be repeated. Set another number to try other inputs.
+export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", "1")
+
 [private]
 default:
     @just --list --unsorted
