@@ -29,21 +29,29 @@ metadata: {name: stock}
 status: {nodeInfo: {kubeletVersion: v1.33.2}}
 ";
 
+/// One pod on each worker, of which one must keep running. Both workers drain at once, so no
+/// replacement pod can start until one of them has rebooted. If a worker had two pods and evicted
+/// first, neither worker could finish its drain.
 const WEB: &str = "
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
 spec:
-  replicas: 3
+  replicas: 2
   selector: {matchLabels: {played: web}}
   template:
     metadata: {labels: {played: web}}
-    spec: {containers: [{name: main, image: none}]}
+    spec:
+      containers: [{name: main, image: none}]
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {played: web}}}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: web}
-spec: {minAvailable: 2, selector: {matchLabels: {played: web}}}
+spec: {minAvailable: 1, selector: {matchLabels: {played: web}}}
 ";
 
 fn apply(cluster: &mut Cluster, objects: &str) -> anyhow::Result<String> {
@@ -131,7 +139,7 @@ fn running_web_pods(cluster: &mut Cluster) -> anyhow::Result<usize> {
 fn one_rollout_upgrades_kubernetes_by_two_minor_versions_and_etcd_by_one() -> anyhow::Result<()> {
     let (mut cluster, release) = create_cluster("netns-minors", &CONTROL_PLANES, &ALL[3..], "")?;
     apply(&mut cluster, WEB)?;
-    cluster.until_kubectl("wait --for=jsonpath={.status.readyReplicas}=3 deployment/web")?;
+    cluster.until_kubectl("wait --for=jsonpath={.status.readyReplicas}=2 deployment/web")?;
     ensure!(
         minor_versions(&mut cluster)? == (35, 35, 35),
         "the cluster did not start on Kubernetes 1.35"
@@ -152,7 +160,7 @@ fn one_rollout_upgrades_kubernetes_by_two_minor_versions_and_etcd_by_one() -> an
     cluster.machinectl(&args, 120)?;
     let (mut last, mut fewest, deadline) = (
         String::new(),
-        3,
+        2,
         qemu_tests::Deadline::new(2700, "the rollout to finish"),
     );
     while !last.ends_with("; done") {
@@ -179,8 +187,8 @@ fn one_rollout_upgrades_kubernetes_by_two_minor_versions_and_etcd_by_one() -> an
     }
     load.ensure_no_failures()?;
     ensure!(
-        fewest == 2,
-        "the Deployment's lowest number of running pods was {fewest}, not 2"
+        fewest == 1,
+        "the Deployment's lowest number of running pods was {fewest}, not 1"
     );
     ensure!(
         last.contains("step 7 of 7, kubelet v1.37: 5 of 5 machines done"),
