@@ -88,14 +88,16 @@ namespaces filter="": (e2e-namespaces filter)
 sim count="100000": nextest
     SIM_COUNT={{ count }} cargo nextest run -p machine-plan --test sim --no-capture
 
-# Fuzzes the config reader, starting from the test documents. Needs a nightly compiler.
+# Fuzzes the config parser, starting from the test documents and the inputs that earlier runs found. Needs a nightly compiler.
 [group('more checks')]
-fuzz seconds="300":
-    cargo fuzz --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-fuzz </dev/null
+fuzz seconds="300" seed="1":
+    cargo fuzz --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-fuzz@0.13.2 </dev/null
+    # The fuzzer is a separate workspace, and has to test the dependency versions that the agent uses.
+    cp Cargo.lock agent/config/fuzz/
     mkdir -p target/fuzz-corpus
     find agent/config/tests/documents -name '*.yaml' -exec cp --parents -t target/fuzz-corpus {} +
     cargo +nightly fuzz run --fuzz-dir agent/config/fuzz --target-dir target/fuzz read target/fuzz-corpus -- \
-        -max_len=65536 -max_total_time={{ seconds }} -timeout=20
+        -max_len=65536 -max_total_time={{ seconds }} -seed={{ seed }} -timeout=20
 
 # Checks the dependencies' licenses, sources and bans against deny.toml.
 [group('more checks')]

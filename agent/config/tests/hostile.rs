@@ -1,6 +1,9 @@
 //! Checks that no input makes the parser panic, take too long, or include a secret in its output.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
+#[path = "../fuzz/fuzz_targets/parsers.rs"]
+mod fuzz_target;
+
 use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -167,13 +170,12 @@ proptest! {
 
     #[test]
     fn config_parser_never_panics_on_random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        let _ = parse_and_validate(&bytes);
-        let _ = parse_secrets_file(&bytes);
+        fuzz_target::check(&bytes);
     }
 
     #[test]
     fn config_parser_never_panics_on_random_yaml_syntax(text in "[-a-c:?|>&*!%'\"{}\\[\\],# \\n\\t0-9~.é]{0,200}") {
-        let _ = parse_and_validate(text.as_bytes());
+        fuzz_target::check(text.as_bytes());
     }
 
     #[test]

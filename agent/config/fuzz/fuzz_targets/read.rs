@@ -1,13 +1,6 @@
-//! Checks that no input makes the config parser panic. Run it with `cargo +nightly fuzz run read --
-//! -max_len=65536`, preferably seeded with the corpus in `../tests/documents`.
+//! Checks that no input makes the config parser panic. Run it with `.ci/just fuzz`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
+mod parsers;
 
-fuzz_target!(|bytes: &[u8]| {
-    match machine_config::parse_and_validate(bytes) {
-        Ok(bundle) => drop(bundle.redacted_yaml()),
-        Err(problems) => assert!(problems.len() > 0 && !problems.to_string().is_empty()),
-    }
-    let _ = machine_config::parse_secrets_file(bytes);
-});
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| parsers::check(bytes));
