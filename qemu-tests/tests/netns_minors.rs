@@ -29,9 +29,11 @@ metadata: {name: stock}
 status: {nodeInfo: {kubeletVersion: v1.33.2}}
 ";
 
-/// One pod on each worker, of which one must keep running. Both workers drain at once, so no
-/// replacement pod can start until one of them has rebooted. If a worker had two pods and evicted
-/// first, neither worker could finish its drain.
+/// A Deployment with one replica on each worker, and a PodDisruptionBudget with `minAvailable: 1`.
+///
+/// The rollout cordons both workers at once, so a replacement pod stays Pending until a worker has
+/// rebooted. The anti-affinity rule ensures that the first eviction completes one worker's drain.
+/// If both replicas ran on the same worker, the budget would block that worker's second eviction.
 const WEB: &str = "
 apiVersion: apps/v1
 kind: Deployment
