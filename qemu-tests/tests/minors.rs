@@ -2,7 +2,7 @@
 //! upgrade to a release that also bundles newer minor versions, and keep their current versions. A
 //! rollout then upgrades them to 1.37 and 3.7.
 //!
-//! The scenarios with four machines take hours without KVM, so each of their stages is a test.
+//! Each scenario takes an hour or more without KVM, so each of its stages is a test.
 //!
 //! Pods must see the binaries of the machine's minor version, which is checked in kube-proxy's log.
 
@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    ApiRequests, Deadline, Image, LocalCluster, Stage, TestDir, UPGRADE_TIMEOUT, machinectl,
-    release,
+    ApiRequests, Deadline, Image, LocalCluster, Stage, UPGRADE_TIMEOUT, machinectl, release,
 };
 
 /// The pause between queries of a rollout's status, which are expensive on an emulated machine.
@@ -25,6 +24,14 @@ struct MinorsCluster<'a> {
 }
 
 impl<'a> MinorsCluster<'a> {
+    fn one_machine(cluster: &'a LocalCluster<'a>) -> Self {
+        Self {
+            cluster,
+            control_planes: &["cp1"],
+            workers: &[],
+        }
+    }
+
     fn highly_available(cluster: &'a LocalCluster<'a>) -> Self {
         Self {
             cluster,
@@ -179,23 +186,35 @@ fn wait_for_version(
     Ok(())
 }
 
-#[test]
-fn an_update_keeps_kubernetes_and_etcd_versions_and_a_rollout_upgrades_them() -> anyhow::Result<()>
-{
-    let test_dir = TestDir::new("minors")?;
-    let cluster = LocalCluster::new(test_dir.path(), "minors")?;
-    let minors = MinorsCluster {
-        cluster: &cluster,
-        control_planes: &["cp1"],
-        workers: &[],
+/// Upgrades the OS, etcd and Kubernetes on one machine. The tests run in the order of their names.
+mod crossing {
+    use super::*;
+
+    static OS_AND_ETCD: Stage = Stage {
+        name: "crossing-1",
+        after: None,
+        steps: |cluster| {
+            let minors = MinorsCluster::one_machine(cluster);
+            minors.create()?;
+            minors.upgrade_os()?;
+            minors.upgrade_etcd()
+        },
     };
-    minors.create()?;
-    minors.upgrade_os()?;
-    minors.upgrade_etcd()?;
-    minors.upgrade_kubernetes()?;
-    drop(cluster);
-    test_dir.done();
-    Ok(())
+    static KUBERNETES: Stage = Stage {
+        name: "crossing-2",
+        after: Some(&OS_AND_ETCD),
+        steps: |cluster| MinorsCluster::one_machine(cluster).upgrade_kubernetes(),
+    };
+
+    #[test]
+    fn stage_1_upgrades_the_os_and_then_etcd() -> anyhow::Result<()> {
+        OS_AND_ETCD.run_and_save()
+    }
+
+    #[test]
+    fn stage_2_upgrades_kubernetes() -> anyhow::Result<()> {
+        KUBERNETES.run()
+    }
 }
 
 /// Runs `steps` on three control planes and a worker, and fails if an API request fails meanwhile.

@@ -21,7 +21,7 @@ const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 4] = ["cp1", "cp2", "cp3", "w1"];
 
 #[test]
-fn ha_cluster_is_rotated_twice_and_no_request_fails() -> anyhow::Result<()> {
+fn ha_rotation_waits_for_a_worker_that_is_off_and_no_request_fails() -> anyhow::Result<()> {
     let mut cluster = Cluster::with_workers("netns-rotation", DOUBLE, &CONTROL_PLANES, &["w1"])?;
     start_cluster(&mut cluster, &ALL)?;
     let first = OldCredentials::save(&mut cluster, "first", "cp1")?;
@@ -41,6 +41,17 @@ fn ha_cluster_is_rotated_twice_and_no_request_fails() -> anyhow::Result<()> {
     cluster.power_on(&["w1"])?;
     until_done(&mut cluster)?;
     finish(&mut cluster, &first)?;
+    load.ensure_no_failures()?;
+    cluster.done();
+    Ok(())
+}
+
+#[test]
+fn second_ha_rotation_waits_for_every_etcd_restart_and_no_request_fails() -> anyhow::Result<()> {
+    let mut cluster =
+        Cluster::with_workers("netns-rotation-second", DOUBLE, &CONTROL_PLANES, &["w1"])?;
+    let first = rotate_cp1_and_join_the_other_machines(&mut cluster)?;
+    let load = Load::once_a_second(&cluster, 5000);
 
     // The machines have the new bundles on disk at once, but restart etcd one at a time.
     let second = OldCredentials::save(&mut cluster, "second", "cp1")?;
@@ -89,6 +100,27 @@ fn ha_cluster_is_rotated_twice_and_no_request_fails() -> anyhow::Result<()> {
     load.ensure_no_failures()?;
     cluster.done();
     Ok(())
+}
+
+/// Creates a cluster whose keys have been rotated once, and returns the retired credentials. One
+/// control plane is rotated much faster than three, so the other machines join afterwards.
+fn rotate_cp1_and_join_the_other_machines(cluster: &mut Cluster) -> anyhow::Result<OldCredentials> {
+    cluster.power_on(&["cp1"])?;
+    cluster.enrol(&["cp1"])?;
+    cluster.bootstrap("cp1", 240)?;
+    cluster.machinectl(&["status", "-n", "cp1", "--wait", "--timeout", "10h"], 400)?;
+    let old = OldCredentials::save(cluster, "first", "cp1")?;
+    succeeds(rotate(cluster, "start", &["--now", "--wait"])?)?;
+    cluster.fetch_kubeconfig("cp1")?;
+
+    let others = &ALL[1..];
+    for name in others {
+        cluster.renew_enrolment_bundle(name)?;
+    }
+    cluster.power_on(others)?;
+    cluster.enrol(others)?;
+    wait_until_settled(cluster)?;
+    Ok(old)
 }
 
 /// Whether a control plane signs with another Kubernetes CA than `old`.
