@@ -10,9 +10,12 @@ use anyhow::Context;
 
 use super::cache::{Cache, Entry, Key};
 use super::{cluster, with_image, with_qemu};
-use crate::{Image, LocalCluster, TestDir, binary};
+use crate::{Image, LocalCluster, TestDir, binary, machinectl};
 
 const CLUSTER_NAME: &str = "ha";
+
+/// The timeout for collecting a support bundle from all machines.
+const SUPPORT_SECONDS: u64 = 300;
 
 /// One step of a long end-to-end test, such as creating a cluster of VMs or upgrading its OS. Each
 /// stage runs as a separate test.
@@ -58,7 +61,9 @@ impl Stage {
         if let Some(snapshot) = previous {
             restore(&cluster, &snapshot.path())?;
         }
-        (self.steps)(&cluster).with_context(|| format!("stage {} failed", self.name))?;
+        (self.steps)(&cluster)
+            .inspect_err(|_| save_support_bundle(&cluster))
+            .with_context(|| format!("stage {} failed", self.name))?;
         finish(&cluster)?;
         drop(cluster);
         test_dir.done();
@@ -71,6 +76,15 @@ impl Stage {
     fn key(&self) -> anyhow::Result<Key> {
         let key = Key::new(self.name).with_file(&binary("MACHINECTL", "machinectl")?)?;
         with_qemu(with_image(key, &Image::from_env()?)?)
+    }
+}
+
+/// Saves the machines' events and logs in the test's directory, before the machines are destroyed.
+fn save_support_bundle(cluster: &LocalCluster<'_>) {
+    let file = cluster.home.join("support.tar.gz").display().to_string();
+    match machinectl(cluster.home, &["support", "--file", &file], SUPPORT_SECONDS) {
+        Ok(_) => eprintln!("the machines' events and logs are in {file}"),
+        Err(error) => eprintln!("the support bundle is missing or incomplete: {error:#}"),
     }
 }
 
