@@ -147,14 +147,15 @@ fn an_api_server_ends_before_its_etcd_restarts() -> anyhow::Result<()> {
     cluster.until_joined(&ALL, 300)?;
     load.ensure_no_failures()?;
 
-    let events = cluster.machinectl(&["events", "-n", &at, "--kind", "action"], 60)?;
-    let position = |action| {
+    let events = cluster.machinectl(&["events", "-n", &at], 60)?;
+    let position = |text| {
         events
-            .rfind(action)
-            .with_context(|| format!("{action}: {events}"))
+            .rfind(text)
+            .with_context(|| format!("{text}: {events}"))
     };
     let steps = [
         position("remove /etc/kubernetes/manifests/kube-apiserver.yaml")?,
+        position("waiting for the local API server to stop")?,
         position("write /etc/kubernetes/manifests/etcd.yaml")?,
         position("write /etc/kubernetes/manifests/kube-apiserver.yaml")?,
     ];

@@ -1,6 +1,7 @@
 //! Access to the Kubernetes API, kubelet and static pods, with this machine's credentials.
 
 pub mod access;
+pub(crate) mod api_server_stop;
 mod applied;
 mod applied_record;
 mod client;

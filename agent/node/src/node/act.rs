@@ -10,7 +10,7 @@ use machine_plan::drain::DrainLimits;
 use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, STATIC_POD_DIR};
 
 use crate::host::image;
-use crate::kube::{KUBELET_KUBECONFIG, drain, kubelet, kubelet_rotation};
+use crate::kube::{KUBELET_KUBECONFIG, api_server_stop, drain, kubelet, kubelet_rotation};
 use crate::ledger::ConfigEntry;
 use crate::network::{links, routes};
 use crate::paths::{per_boot_note_path, unit_note_path};
@@ -43,6 +43,7 @@ impl Node {
             }
             Action::RemoveFile { path } => {
                 self.record_restart_if_static_pod(path);
+                api_server_stop::record_if_api_server_manifest(path)?;
                 files::remove_if_present(path)
             }
             Action::SetHostname { name } => facts::set_hostname(name),

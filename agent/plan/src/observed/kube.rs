@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use serde::Serialize;
@@ -21,6 +22,9 @@ pub struct ObservedKubernetes {
     /// server that responds is then still the previous one.
     #[serde(skip)]
     pub api_server_pod_is_pending: bool,
+    /// The uptime at which the agent last removed the API server's manifest in this boot.
+    #[serde(skip)]
+    pub api_server_manifest_removed_at: Option<Duration>,
     /// The Kubernetes Secrets that no encryption key in the config can decrypt. Checked only if the
     /// API server does not become ready.
     pub locked_secrets: Vec<String>,

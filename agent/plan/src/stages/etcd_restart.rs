@@ -43,13 +43,7 @@ pub(super) fn plan_api_server_stop_before_etcd_restart(
                 actions.retain(|action| !restart(action));
                 return Verdict::from_actions([actions, removals].concat());
             }
-            let lock = ctx.observed.etcd.maintenance_lock.seen();
-            if lock.is_some_and(|observed_lock| {
-                ctx.is_within_period_since(
-                    API_SERVER_STOP_TIMEOUT,
-                    observed_lock.maintenance_lock.since,
-                )
-            }) {
+            if is_within_stop_timeout(ctx) {
                 Verdict::waiting(format!(
                     "{RESTART_DELAYED_PREFIX}: waiting for the local API server to stop"
                 ))
@@ -67,6 +61,14 @@ pub(super) fn plan_api_server_stop_before_etcd_restart(
         }
         other => other,
     }
+}
+
+/// Whether the API server still has time to stop. The timeout is measured in uptime, like the API
+/// server's shutdown delay and the kubelet's grace period, so a step of the system clock cannot
+/// shorten it.
+fn is_within_stop_timeout(ctx: &StageContext<'_>) -> bool {
+    let removed_at = ctx.observed.kube.api_server_manifest_removed_at;
+    removed_at.is_some_and(|at| ctx.observed.host.up.saturating_sub(at) < API_SERVER_STOP_TIMEOUT)
 }
 
 /// Whether the API server's manifest was removed while this machine holds the maintenance lock.
@@ -116,6 +118,7 @@ mod tests {
     fn without_api_manifest(mut observed: ObservedState) -> ObservedState {
         let files = &mut observed.host.files;
         files.insert(API_SERVER.to_owned(), Probe::Absent);
+        observed.kube.api_server_manifest_removed_at = Some(observed.host.up);
         observed
     }
 
@@ -155,8 +158,9 @@ mod tests {
     #[test]
     fn etcd_restart_waits_at_most_two_minutes_for_the_api_server() {
         let desired = desired();
-        let after = |since| {
-            let observed = without_api_manifest(restarting(&desired, since));
+        let after = |seconds| {
+            let mut observed = without_api_manifest(restarting(&desired, 0));
+            observed.host.up += Duration::from_secs(seconds);
             describe_stage(Stage::Etcd, &desired, &observed)
         };
         assert!(
@@ -165,6 +169,30 @@ mod tests {
             after(119)
         );
         assert_eq!(after(120), format!("{RENEW_LOCK}, write {ETCD}"));
+    }
+
+    #[test]
+    fn step_of_the_system_clock_does_not_end_the_wait_for_the_api_server() {
+        let desired = desired();
+        for step in [-3600, 120, 3600] {
+            let observed = without_api_manifest(restarting(&desired, step));
+            let summary = describe_stage(Stage::Etcd, &desired, &observed);
+            assert!(
+                summary.contains("waiting for the local API server to stop"),
+                "{step}: {summary}"
+            );
+        }
+    }
+
+    #[test]
+    fn etcd_restart_does_not_wait_for_a_listener_that_the_agent_did_not_stop() {
+        let desired = desired();
+        let mut observed = without_api_manifest(restarting(&desired, 0));
+        observed.kube.api_server_manifest_removed_at = None;
+        assert_eq!(
+            describe_stage(Stage::Etcd, &desired, &observed),
+            format!("{RENEW_LOCK}, write {ETCD}")
+        );
     }
 
     #[test]

@@ -305,6 +305,9 @@ impl World {
             Some(0) => Probe::Unreadable(String::new()),
             _ => Probe::Absent,
         };
+        // The simulated uptime stands still, so the wait for the API server to stop never times out.
+        observed.kube.api_server_manifest_removed_at =
+            machine.api_manifest.is_none().then_some(observed.host.up);
         observed.orders.etcd = machine
             .etcd_operation
             .clone()

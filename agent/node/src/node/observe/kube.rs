@@ -15,7 +15,7 @@ use machine_plan::serving::KubeletServingCsr;
 
 use super::ObserveContext;
 use crate::files;
-use crate::kube::{endpoint, kubelet, kubelet_rotation, kubelet_state, pods};
+use crate::kube::{api_server_stop, endpoint, kubelet, kubelet_rotation, kubelet_state, pods};
 use crate::network::proxy;
 use crate::paths::{per_boot_note_path, unit_note_path};
 use crate::probe::probe_if;
@@ -178,6 +178,7 @@ impl KubeProbeResults {
                 KubeProxyRemnants::Nothing
             },
             applied: files::read_per_boot_note(&per_boot_note_path("applied")),
+            api_server_manifest_removed_at: api_server_stop::manifest_removed_at(),
             renewed: machine.last_restart.load(Ordering::Relaxed),
             static_pods: pods::static_pod_restart_counts(desired.pod_logs_dir(), &desired.hostname),
         }
