@@ -98,14 +98,26 @@ impl<'a> MinorsCluster<'a> {
         self.pause_rollout()
     }
 
+    /// Waits until `count` machines have started their upgrade, and pauses the rollout. Checks that
+    /// exactly these machines finish their upgrade.
+    fn pause_rollout_after_machines(&self, count: usize) -> anyhow::Result<()> {
+        self.wait_for_rollout(&format!("start on {count} machines"), |rollout| {
+            Ok(count_machines(rollout, &["upgrading", "proving", "done"]) >= count)
+        })?;
+        self.pause_rollout()?;
+        self.wait_for_rollout("report its status", |rollout| {
+            ensure!(count_machines(rollout, &["done"]) == count, "{rollout}");
+            Ok(true)
+        })
+    }
+
     /// Pauses the rollout, and waits until no machine is being upgraded. Otherwise a machine's
     /// timeout could expire while the cluster is saved.
     fn pause_rollout(&self) -> anyhow::Result<()> {
         self.cluster.machinectl(&["rollout", "pause"])?;
         self.wait_for_rollout("pause", |rollout| {
-            let mut machines = rollout["machines"].as_array().into_iter().flatten();
-            let busy = machines.any(|m| m["state"] == "upgrading" || m["state"] == "proving");
-            Ok(rollout["state"] == "paused" && !busy)
+            let busy = count_machines(rollout, &["upgrading", "proving"]);
+            Ok(rollout["state"] == "paused" && busy == 0)
         })
     }
 
@@ -173,6 +185,14 @@ impl<'a> MinorsCluster<'a> {
     }
 }
 
+/// Counts the machines in a rollout's status that are in one of `states`.
+fn count_machines(rollout: &serde_json::Value, states: &[&str]) -> usize {
+    let machines = rollout["machines"].as_array().into_iter().flatten();
+    machines
+        .filter(|machine| states.iter().any(|state| machine["state"] == *state))
+        .count()
+}
+
 /// Polls until the output of `query` contains the version.
 fn wait_for_version(
     version: &str,
@@ -226,15 +246,19 @@ fn without_failed_requests(
     ApiRequests::start(cluster)?.expect_no_failures_during(|| steps(&minors))
 }
 
-/// Starts the OS rollout, and pauses it after the first machine. If the second machine has started
-/// its upgrade by then, that upgrade finishes too.
+/// Starts the OS rollout, and pauses it after the first machine.
 fn start_os_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     without_failed_requests(cluster, |minors| {
         cluster.machinectl(&["rollout", "start", &release("0.0.1")?])?;
-        minors.wait_for_rollout("upgrade one machine", |rollout| {
-            Ok(rollout["done"].as_u64() > Some(0))
-        })?;
-        minors.pause_rollout()
+        minors.pause_rollout_after_machines(1)
+    })
+}
+
+/// Resumes the OS rollout, and pauses it after the second machine.
+fn continue_os_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        cluster.machinectl(&["rollout", "resume"])?;
+        minors.pause_rollout_after_machines(2)
     })
 }
 
@@ -317,9 +341,14 @@ mod crossing_ha {
         after: Some(&CREATE),
         steps: start_os_rollout,
     };
-    static OS: Stage = Stage {
-        name: "crossing-ha-3",
+    static OS_CONTINUED: Stage = Stage {
+        name: "crossing-ha-3a",
         after: Some(&OS_STARTED),
+        steps: continue_os_rollout,
+    };
+    static OS: Stage = Stage {
+        name: "crossing-ha-3b",
+        after: Some(&OS_CONTINUED),
         steps: finish_os_rollout,
     };
     static ETCD: Stage = Stage {
@@ -339,7 +368,12 @@ mod crossing_ha {
     }
 
     #[test]
-    fn stage_3_finishes_the_os_upgrade() -> anyhow::Result<()> {
+    fn stage_3a_continues_the_os_upgrade() -> anyhow::Result<()> {
+        OS_CONTINUED.run_and_save()
+    }
+
+    #[test]
+    fn stage_3b_finishes_the_os_upgrade() -> anyhow::Result<()> {
         OS.run_and_save()
     }
 
