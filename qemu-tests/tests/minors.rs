@@ -276,10 +276,11 @@ fn start_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     })
 }
 
-fn continue_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+/// Resumes the Kubernetes rollout, and pauses it when it has reached `step`.
+fn continue_kubernetes_rollout(cluster: &LocalCluster<'_>, step: &str) -> anyhow::Result<()> {
     without_failed_requests(cluster, |minors| {
         cluster.machinectl(&["rollout", "resume"])?;
-        minors.pause_rollout_at("kubelet v1.37")
+        minors.pause_rollout_at(step)
     })
 }
 
@@ -298,10 +299,15 @@ macro_rules! kubernetes_stages {
             after: Some(&$previous),
             steps: start_kubernetes_rollout,
         };
-        static CONTROL_PLANES_1_37: Stage = Stage {
-            name: concat!($suite, "-6"),
+        static API_SERVERS_1_37: Stage = Stage {
+            name: concat!($suite, "-6a"),
             after: Some(&CONTROL_PLANES_1_36),
-            steps: continue_kubernetes_rollout,
+            steps: |cluster| continue_kubernetes_rollout(cluster, "controllers v1.37"),
+        };
+        static CONTROL_PLANES_1_37: Stage = Stage {
+            name: concat!($suite, "-6b"),
+            after: Some(&API_SERVERS_1_37),
+            steps: |cluster| continue_kubernetes_rollout(cluster, "kubelet v1.37"),
         };
         static KUBELETS: Stage = Stage {
             name: concat!($suite, "-7"),
@@ -315,7 +321,12 @@ macro_rules! kubernetes_stages {
         }
 
         #[test]
-        fn stage_6_upgrades_the_control_planes_to_1_37() -> anyhow::Result<()> {
+        fn stage_6a_upgrades_the_api_servers_to_1_37() -> anyhow::Result<()> {
+            API_SERVERS_1_37.run_and_save()
+        }
+
+        #[test]
+        fn stage_6b_upgrades_the_controllers_to_1_37() -> anyhow::Result<()> {
             CONTROL_PLANES_1_37.run_and_save()
         }
 
