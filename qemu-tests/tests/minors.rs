@@ -98,12 +98,17 @@ impl<'a> MinorsCluster<'a> {
         self.pause_rollout()
     }
 
+    /// Waits until at least `count` machines have started the rollout's current step.
+    fn wait_for_started_machines(&self, count: usize) -> anyhow::Result<()> {
+        self.wait_for_rollout(&format!("start on {count} machines"), |rollout| {
+            Ok(count_machines(rollout, &["upgrading", "proving", "done"]) >= count)
+        })
+    }
+
     /// Waits until `count` machines have started their upgrade, and pauses the rollout. Checks that
     /// exactly these machines finish their upgrade.
     fn pause_rollout_after_machines(&self, count: usize) -> anyhow::Result<()> {
-        self.wait_for_rollout(&format!("start on {count} machines"), |rollout| {
-            Ok(count_machines(rollout, &["upgrading", "proving", "done"]) >= count)
-        })?;
+        self.wait_for_started_machines(count)?;
         self.pause_rollout()?;
         self.wait_for_rollout("report its status", |rollout| {
             ensure!(count_machines(rollout, &["done"]) == count, "{rollout}");
@@ -284,6 +289,16 @@ fn continue_kubernetes_rollout(cluster: &LocalCluster<'_>, step: &str) -> anyhow
     })
 }
 
+/// Resumes the Kubernetes rollout, and pauses it when at least one kubelet is upgraded. The previous
+/// stage may have upgraded a kubelet before its pause took effect, so the exact number varies.
+fn upgrade_first_kubelet(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    without_failed_requests(cluster, |minors| {
+        cluster.machinectl(&["rollout", "resume"])?;
+        minors.wait_for_started_machines(1)?;
+        minors.pause_rollout()
+    })
+}
+
 fn finish_kubernetes_rollout(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     without_failed_requests(cluster, |minors| {
         minors.finish_rollout()?;
@@ -309,9 +324,14 @@ macro_rules! kubernetes_stages {
             after: Some(&API_SERVERS_1_37),
             steps: |cluster| continue_kubernetes_rollout(cluster, "kubelet v1.37"),
         };
-        static KUBELETS: Stage = Stage {
-            name: concat!($suite, "-7"),
+        static FIRST_KUBELET: Stage = Stage {
+            name: concat!($suite, "-7a"),
             after: Some(&CONTROL_PLANES_1_37),
+            steps: upgrade_first_kubelet,
+        };
+        static KUBELETS: Stage = Stage {
+            name: concat!($suite, "-7b"),
+            after: Some(&FIRST_KUBELET),
             steps: finish_kubernetes_rollout,
         };
 
@@ -331,7 +351,12 @@ macro_rules! kubernetes_stages {
         }
 
         #[test]
-        fn stage_7_upgrades_the_kubelets() -> anyhow::Result<()> {
+        fn stage_7a_upgrades_the_first_kubelet() -> anyhow::Result<()> {
+            FIRST_KUBELET.run_and_save()
+        }
+
+        #[test]
+        fn stage_7b_upgrades_the_other_kubelets() -> anyhow::Result<()> {
             KUBELETS.run()
         }
     };
