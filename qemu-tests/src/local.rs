@@ -86,6 +86,16 @@ impl<'a> LocalCluster<'a> {
         self.home.join("machinectl/clusters").join(self.name)
     }
 
+    /// Counts a machine's reboots since its QEMU process started, from the kernel's message in the
+    /// console log.
+    pub fn count_reboots(&self, machine: &str) -> anyhow::Result<usize> {
+        let path = self.folder().join(format!("{machine}.console.log"));
+        let log =
+            std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let log = String::from_utf8_lossy(&log);
+        Ok(log.matches("reboot: Restarting system").count())
+    }
+
     pub(crate) fn machine_names(&self) -> anyhow::Result<Vec<String>> {
         let machines = self.machines()?;
         let names = machines.iter().filter_map(|m| m["name"].as_str());

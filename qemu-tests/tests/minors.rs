@@ -32,6 +32,14 @@ impl<'a> MinorsCluster<'a> {
         }
     }
 
+    fn with_one_worker(cluster: &'a LocalCluster<'a>) -> Self {
+        Self {
+            cluster,
+            control_planes: &["cp1"],
+            workers: &["w1"],
+        }
+    }
+
     fn highly_available(cluster: &'a LocalCluster<'a>) -> Self {
         Self {
             cluster,
@@ -65,13 +73,19 @@ impl<'a> MinorsCluster<'a> {
             done.contains("machinectl rollout start --etcd 3.7 --kubernetes v1.37"),
             "{done}"
         );
+        self.check_os_version()?;
+        self.check_versions("v1.35.", "3.6.")
+    }
+
+    /// Checks that every machine runs the release's OS version.
+    fn check_os_version(&self) -> anyhow::Result<()> {
         let versions = self.cluster.machinectl(&["status", "-o", "json"])?;
         let machines = self.control_planes.len() + self.workers.len();
         ensure!(
             versions.matches("\"running\": \"0.0.1\"").count() == machines,
             "{versions}"
         );
-        self.check_versions("v1.35.", "3.6.")
+        Ok(())
     }
 
     fn upgrade_etcd(&self) -> anyhow::Result<()> {
@@ -211,7 +225,26 @@ fn wait_for_version(
     Ok(())
 }
 
-/// Upgrades the OS, etcd and Kubernetes on one machine. The tests run in the order of their names.
+/// Upgrades the OS and Kubernetes of a control plane and a worker in one rollout, and counts their
+/// reboots.
+fn upgrade_os_and_kubernetes_together(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+    let minors = MinorsCluster::with_one_worker(cluster);
+    minors.create()?;
+    let options = [&release("0.0.1")?, "--kubernetes", "v1.36"];
+    minors.rollout(&options, 2 * UPGRADE_TIMEOUT)?;
+    minors.check_os_version()?;
+    minors.check_versions("v1.36.", "3.6.")?;
+    for (machine, expected) in [("cp1", 2), ("w1", 1)] {
+        let reboots = cluster.count_reboots(machine)?;
+        ensure!(
+            reboots == expected,
+            "{machine} rebooted {reboots} times instead of {expected}"
+        );
+    }
+    Ok(())
+}
+
+/// Upgrades clusters with one control plane. The tests run in the order of their names.
 mod crossing {
     use super::*;
 
@@ -230,6 +263,11 @@ mod crossing {
         after: Some(&OS_AND_ETCD),
         steps: |cluster| MinorsCluster::one_machine(cluster).upgrade_kubernetes(),
     };
+    static WITH_WORKER: Stage = Stage {
+        name: "crossing-worker",
+        after: None,
+        steps: upgrade_os_and_kubernetes_together,
+    };
 
     #[test]
     fn stage_1_upgrades_the_os_and_then_etcd() -> anyhow::Result<()> {
@@ -239,6 +277,11 @@ mod crossing {
     #[test]
     fn stage_2_upgrades_kubernetes() -> anyhow::Result<()> {
         KUBERNETES.run()
+    }
+
+    #[test]
+    fn worker_reboots_once_for_the_os_and_the_kubelet() -> anyhow::Result<()> {
+        WITH_WORKER.run()
     }
 }
 
