@@ -332,12 +332,14 @@ fn continue_kubernetes_rollout(cluster: &LocalCluster<'_>, step: &str) -> anyhow
     })
 }
 
-/// Resumes the Kubernetes rollout, and pauses it when at least one kubelet is upgraded. The previous
-/// stage may have upgraded a kubelet before its pause took effect, so the exact number varies.
-fn upgrade_first_kubelet(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
+/// Resumes the Kubernetes rollout, and pauses it after one more kubelet. The previous stage may have
+/// upgraded a kubelet before its pause took effect.
+fn upgrade_next_kubelet(cluster: &LocalCluster<'_>) -> anyhow::Result<()> {
     without_failed_requests(cluster, |minors| {
+        let status = cluster.machinectl(&["rollout", "status", "-o", "json"])?;
+        let upgraded = count_machines(&serde_json::from_str(&status)?, &["done"]);
         cluster.machinectl(&["rollout", "resume"])?;
-        minors.wait_for_started_machines(1)?;
+        minors.wait_for_started_machines(upgraded + 1)?;
         minors.pause_rollout()
     })
 }
@@ -367,14 +369,14 @@ macro_rules! kubernetes_stages {
             after: Some(&API_SERVERS_1_37),
             steps: |cluster| continue_kubernetes_rollout(cluster, "kubelet v1.37"),
         };
-        static FIRST_KUBELET: Stage = Stage {
+        static ONE_KUBELET: Stage = Stage {
             name: concat!($suite, "-7a"),
             after: Some(&CONTROL_PLANES_1_37),
-            steps: upgrade_first_kubelet,
+            steps: upgrade_next_kubelet,
         };
         static KUBELETS: Stage = Stage {
             name: concat!($suite, "-7b"),
-            after: Some(&FIRST_KUBELET),
+            after: Some(&ONE_KUBELET),
             steps: finish_kubernetes_rollout,
         };
 
@@ -394,8 +396,8 @@ macro_rules! kubernetes_stages {
         }
 
         #[test]
-        fn stage_7a_upgrades_the_first_kubelet() -> anyhow::Result<()> {
-            FIRST_KUBELET.run_and_save()
+        fn stage_7a_upgrades_one_kubelet() -> anyhow::Result<()> {
+            ONE_KUBELET.run_and_save()
         }
 
         #[test]
