@@ -290,7 +290,7 @@ e2e-minors *minors="1.36 1.35":
 e2e-crossing: secrets-tools && (run-suite-from-1-35 "stories-crossing")
     OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just run-suite namespaces-minors
 
-# the same on four booted machines, under requests; has never run to its end | QEMU, 18 GB of RAM | over 5 h
+# the same on four booted machines, under requests | QEMU, 18 GB of RAM | 3 to 6 h
 [private]
 e2e-crossing-ha filter="": (run-suite-from-1-35 "stories-crossing-ha" filter)
 
