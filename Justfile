@@ -285,7 +285,7 @@ e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", `date +%s`):
 e2e-minors *minors="1.36 1.35":
     for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces stories-minor; done
 
-# rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, in namespaces and on one or two booted machines | root, QEMU | 2 h
+# rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, in namespaces and on one or two booted machines | root, QEMU | 2 to 3 h
 [private]
 e2e-crossing: secrets-tools && (run-suite-from-1-35 "stories-crossing")
     OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just run-suite namespaces-minors
