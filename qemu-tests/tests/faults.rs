@@ -255,7 +255,7 @@ fn check_settings_rejected_by_components(
     machine.console("machined: settings-refused kubelet: ", 60)?;
     let expected = [
         "settings-refused kubelet",
-        "runs without extra settings",
+        "configures the component without extra settings",
         "must not be a negative number",
     ];
     wait_for_status(home, node, &expected)?;

@@ -75,7 +75,7 @@ impl CrashingSettingsFallback {
         })
     }
 
-    /// Returns a condition for each component that is running with fallback settings.
+    /// Returns a condition for each component that is configured with fallback settings.
     pub fn conditions_for_fallbacks(&self, entry: &ConfigEntry) -> Vec<Condition> {
         let number = entry.generation.number;
         let condition = |(component, fallback): (ComponentKind, Option<u64>)| {
@@ -84,7 +84,7 @@ impl CrashingSettingsFallback {
                 None => "without extra settings".to_owned(),
             };
             let message = format!(
-                "the component crashed repeatedly with the extra settings of config generation {number}, and now runs {fallback}"
+                "the component crashed repeatedly with the extra settings of config generation {number}, so the agent configures the component {fallback}"
             );
             let next = format!(
                 "correct the extra settings in {} and apply the config to try again",

@@ -21,7 +21,6 @@ use machine_node::storage::host_paths::InMemoryHostPathDetector;
 use machine_node::time::now_ms;
 use machine_plan::desired::DesiredState;
 use machine_plan::observed::{ObservedState, Probe};
-use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 
 use crate::clock::{self, ClockAdjustment, ConfigAcceptanceTimes};
 use crate::status::{ReconcilePass, StageStatus, StatusBoard};
@@ -37,10 +36,6 @@ use quote::crash_excerpt;
 /// A crash-looping unit has recovered once it stays up for this long. systemd restarts a unit after
 /// one second.
 const UNIT_RECOVERY_TIME: Duration = Duration::from_secs(60);
-
-/// A crash-looping static pod has recovered once it stays up for this long. kubelet's restart
-/// backoff is up to five minutes.
-const POD_RECOVERY_TIME: Duration = Duration::from_secs(330);
 
 /// The maximum pause between reconcile passes while a condition is active, so that the condition is
 /// cleared soon after the problem ends.
@@ -138,7 +133,7 @@ impl ConditionMonitor {
         observed: &ObservedState,
     ) -> &[CrashingComponent] {
         let now = self.started.elapsed();
-        let (mut loops, mut pods) = (Vec::new(), Vec::new());
+        let mut loops = Vec::new();
         for (name, probe) in &observed.host.units {
             let Probe::Seen(unit) = probe else { continue };
             // While a unit is restarting, its result no longer describes its last exit, so remember
@@ -171,28 +166,7 @@ impl ConditionMonitor {
                 }
             }
         }
-        for (name, restarts) in &observed.kube.static_pods {
-            // The controllers crash whenever the API server is down. That is reported as the API
-            // server's problem.
-            if observed.kube.api_server != Probe::Seen(())
-                && LEADER_ELECTED_COMPONENTS.iter().any(|(own, _)| own == name)
-            {
-                self.crashes.forget_restart_history(name);
-                continue;
-            }
-            let seen = RestartCount {
-                restarts: *restarts,
-                up: true,
-                recovery_time: POD_RECOVERY_TIME,
-            };
-            if let Some(crash_loop) = self
-                .crashes
-                .record_restarts_and_detect_loop(name, seen, now)
-            {
-                pods.push((name, crash_loop));
-            }
-        }
-        for (name, crash_loop) in pods {
+        for (name, crash_loop) in self.crashes.detect_static_pod_loops(&observed.kube, now) {
             let log = pods::last_log_lines(desired.pod_logs_dir(), name, &desired.hostname);
             loops.push(CrashingComponent {
                 name: name.clone(),
@@ -232,7 +206,7 @@ impl ConditionMonitor {
             .unit_log(MODULES_LOAD_UNIT, modules.exit_status != 0, loaded)
             .await;
         let mut found = rejected_sysctls_and_modules(config, &sysctl, &modules, has_sysctl);
-        let mut device_logs = <[UnitResultAndLog; 4]>::default();
+        let mut device_logs = <[UnitResultAndLog; 5]>::default();
         for (unit, log) in devices::HARDWARE_SETTINGS_UNITS
             .into_iter()
             .zip(&mut device_logs)

@@ -187,14 +187,16 @@ impl ConditionKind {
                 "replace the CAs before that date, with machinectl rotate start and machinectl rotate finish"
             }
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
-            Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts the pod",
+            Self::PodCrashLoop => {
+                "see machinectl logs UNIT --previous; a config change restarts the pod"
+            }
             Self::PortInUse => {
                 "stop the process that uses the port of the machine API; the agent retries automatically"
             }
             Self::BusUnavailable => {
                 "wait for the agent to reconnect to systemd; if the problem persists, power-cycle the machine"
             }
-            Self::EtcdDown => "see machinectl logs kubelet; etcd's data is in /var/lib/etcd",
+            Self::EtcdDown => "see machinectl logs etcd; etcd's data is in /var/lib/etcd",
             Self::EtcdFull => {
                 "delete the objects that fill etcd, or increase quota-backend-bytes in cluster.etcd.extraArgs"
             }

@@ -50,6 +50,7 @@ effects! {
     ReloadUnit: scenario_row("systemd-networkd.service", &scenes::reload_unit(), Some("reload_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
     StartUnit: scenario_row("containerd.service, which has failed", &scenes::start_unit(), Some("start_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
     StopUnit: scenario_row("keepalived.service from an earlier config", &scenes::stop_unit(), Some("stop_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
+    StopOutdatedPod: Row::new("an API server that kubelet does not replace", [Rule(page::POD_STOP_REPEATS); 6], page::OUTDATED_PODS),
     KeepControlPlanes: scenario_row("the control plane list in the ledger", &scenes::keep_control_planes(), None),
     ApplyObjects: Row::new("all objects of a new cluster", [Tested; 6], page::OBJECTS),
     MarkNode: Row::new("labels and taints", single_request(API), page::NODES),

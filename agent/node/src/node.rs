@@ -21,6 +21,7 @@ use self::operations::OperationStore;
 use crate::conditions::{Condition, ConditionKind};
 use crate::etcd::locked_secrets;
 use crate::host::systemd;
+use crate::kube::pod_verification::StaticPodVerifier;
 use crate::kube::{endpoint, kubelet};
 use crate::ledger::{ConfigEntry, Ledger};
 use crate::pki::certs;
@@ -49,6 +50,7 @@ pub struct Node {
     /// When the agent last restarted kubelet or replaced or removed a static pod other than etcd, in
     /// Unix seconds.
     last_restart: AtomicI64,
+    static_pods: StaticPodVerifier,
 }
 
 impl Node {
@@ -80,6 +82,7 @@ impl Node {
             locked_secrets: locked_secrets::UndecryptableSecretsScanner::default(),
             operations,
             last_restart: AtomicI64::new(0),
+            static_pods: StaticPodVerifier::default(),
         }
     }
 

@@ -71,6 +71,13 @@ pub enum Action {
         /// The digest of the inputs that the unit reads.
         inputs: String,
     },
+    /// Stops the pods of a component's earlier manifests through containerd, with a grace period.
+    StopOutdatedPod {
+        /// The component's name, such as "kube-apiserver".
+        name: String,
+        /// The IDs of the pod sandboxes to stop.
+        sandboxes: Vec<String>,
+    },
     /// Stops a unit that only an earlier config required.
     StopUnit {
         /// The full unit name, including the suffix.

@@ -15,7 +15,7 @@ pub use host::{
 };
 pub use kube::{
     EndpointOutage, KubeProxyRemnants, NodeAddresses, ObservedKubernetes, ObservedNode,
-    ObservedPeerNode, OutdatedKubeletCertificates,
+    ObservedPeerNode, OutdatedKubeletCertificates, PendingStaticPod,
 };
 pub use operations::{
     DrainProgress, EtcdRestoreProgress, ObservedOperations, PendingOperation,

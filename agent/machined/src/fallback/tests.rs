@@ -177,7 +177,7 @@ fn component_crashing_on_new_settings_falls_back_to_previous_settings() {
         (1, ConditionKind::SettingsRefused)
     );
     assert_eq!(conditions[0].log, ["must not be negative"]);
-    let snippet = "generation 3, and now runs with the extra settings of generation 2";
+    let snippet = "generation 3, so the agent configures the component with the extra settings of generation 2";
     assert!(
         conditions[0].message.ends_with(snippet),
         "{}",
@@ -208,7 +208,7 @@ fn crash_without_known_good_settings_drops_the_extra_settings() {
     assert_eq!(max_pods(&fallback, &entry), None);
     let message = &fallback.conditions_for_fallbacks(&entry)[0].message;
     assert!(
-        message.ends_with("runs without extra settings"),
+        message.ends_with("configures the component without extra settings"),
         "{message}"
     );
 }

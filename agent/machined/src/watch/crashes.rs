@@ -3,6 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use machine_plan::observed::{ObservedKubernetes, Probe};
+use machine_plan::render::LEADER_ELECTED_COMPONENTS;
+
+/// A crash-looping static pod has recovered once it stays up for this long. kubelet's restart
+/// backoff is up to five minutes.
+const POD_RECOVERY_TIME: Duration = Duration::from_secs(330);
+
 /// This many restarts within [`CRASH_LOOP_WINDOW`] count as a crash loop.
 const CRASH_LOOP_RESTARTS: u32 = 3;
 
@@ -42,6 +49,44 @@ struct RestartHistory {
 pub struct CrashLoopDetector(BTreeMap<String, RestartHistory>);
 
 impl CrashLoopDetector {
+    /// Records the restart counts of the static pods, and returns the pods that are in a crash loop.
+    pub fn detect_static_pod_loops<'a>(
+        &mut self,
+        kube: &'a ObservedKubernetes,
+        now: Duration,
+    ) -> Vec<(&'a String, CrashLoop)> {
+        // A new pod does not inherit the crashes of the outdated pod, and cannot listen on its
+        // ports while the outdated container runs.
+        for (name, pod) in kube.pending_static_pods.seen().into_iter().flatten() {
+            if !pod.is_created || pod.is_outdated_container_running {
+                self.forget_restart_history(name);
+            }
+        }
+        let mut loops = Vec::new();
+        for (name, restarts) in &kube.static_pods {
+            // The controllers crash whenever the API server is down. That is reported as the API
+            // server's problem.
+            let lacks_api_server = kube.api_server != Probe::Seen(())
+                && LEADER_ELECTED_COMPONENTS.iter().any(|(own, _)| own == name);
+            if lacks_api_server
+                || kube
+                    .pending_static_pod(name)
+                    .is_some_and(|pod| !pod.is_created)
+            {
+                self.forget_restart_history(name);
+                continue;
+            }
+            let seen = RestartCount {
+                restarts: *restarts,
+                up: true,
+                recovery_time: POD_RECOVERY_TIME,
+            };
+            let crash_loop = self.record_restarts_and_detect_loop(name, seen, now);
+            loops.extend(crash_loop.map(|crash_loop| (name, crash_loop)));
+        }
+        loops
+    }
+
     /// Discards the restart history of `name`, because another component's failure caused those
     /// crashes.
     pub fn forget_restart_history(&mut self, name: &str) {
@@ -83,5 +128,38 @@ impl CrashLoopDetector {
             recent,
             restarts: observed.restarts,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_plan::observed::PendingStaticPod;
+
+    use super::*;
+
+    #[test]
+    fn crashes_that_an_outdated_pod_had_or_caused_are_not_a_crash_loop_of_the_new_pod() {
+        let mut detector = CrashLoopDetector::default();
+        let mut is_looping = |restarts, pod: Option<&PendingStaticPod>| {
+            let pending = pod.map(|pod| ("etcd".to_owned(), pod.clone()));
+            let kube = ObservedKubernetes {
+                static_pods: [("etcd".to_owned(), restarts)].into(),
+                pending_static_pods: Probe::Seen(pending.into_iter().collect()),
+                ..ObservedKubernetes::default()
+            };
+            !detector
+                .detect_static_pod_loops(&kube, Duration::ZERO)
+                .is_empty()
+        };
+        assert!(!is_looping(0, None) && is_looping(3, None));
+        // The restored manifest's pod has five restarts from earlier boots.
+        assert!(!is_looping(5, Some(&PendingStaticPod::default())));
+        let port_is_taken = PendingStaticPod {
+            is_created: true,
+            is_outdated_container_running: true,
+            ..PendingStaticPod::default()
+        };
+        assert!((6..10).all(|restarts| !is_looping(restarts, Some(&port_is_taken))));
+        assert!(!is_looping(10, None) && is_looping(12, None));
     }
 }

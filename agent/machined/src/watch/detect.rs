@@ -7,7 +7,6 @@ use std::time::Duration;
 use machine_config::MachineConfig;
 use machine_node::conditions::{Condition, ConditionKind};
 use machine_node::ledger::WriteFailure;
-use machine_plan::desired::ETCD_UNIT;
 use machine_plan::etcd_health::NOSPACE_ALARM;
 use machine_plan::minor_versions::KubernetesVersionMismatch;
 use machine_plan::observed::{FileSystemSpace, ObservedState, Probe, SlowWalSyncStats};
@@ -93,12 +92,7 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
             Probe::Unreadable(why) => format!("etcd's health check fails: {why}"),
             _ => "nothing is listening on etcd's health port".to_owned(),
         };
-        let down = Condition::new(ConditionKind::EtcdDown, "etcd", message);
-        conditions.push(if inputs.observed.host.units.contains_key(ETCD_UNIT) {
-            down.with_next_step("see machinectl logs etcd; etcd's data is in /var/lib/etcd")
-        } else {
-            down
-        });
+        conditions.push(Condition::new(ConditionKind::EtcdDown, "etcd", message));
     }
     add_etcd_conditions(inputs.observed, &mut conditions);
     let locked: Vec<_> = inputs

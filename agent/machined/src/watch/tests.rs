@@ -198,7 +198,7 @@ fn unhealthy_etcd_is_reported_as_down_after_a_minute() {
     assert_eq!(kinds(&after(59)), []);
     assert_eq!(kinds(&after(60)), [ConditionKind::EtcdDown]);
     assert!(after(60)[0].message.contains("503"));
-    assert!(after(60)[0].next_step.contains("machinectl logs kubelet"));
+    assert!(after(60)[0].next_step.contains("machinectl logs etcd"));
     let unit = (ETCD_UNIT.to_owned(), Probe::Seen(ObservedUnit::default()));
     let mut unhealthy = unhealthy.clone();
     unhealthy.host.units = BTreeMap::from([unit]);

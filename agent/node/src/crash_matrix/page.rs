@@ -164,6 +164,23 @@ pub(super) const DRAIN_REPEATS: &Argument = &Argument {
     tests: DRAINS,
 };
 
+pub(super) const POD_STOP_REPEATS: &Argument = &Argument {
+    label: "still listed",
+    text: "The stop stays planned while containerd lists the pod's sandbox as ready. If the agent is killed before the following kubelet restart, the missing pod causes that restart. A power cut stops all pods.",
+    tests: OUTDATED_PODS,
+};
+
+pub(super) const OUTDATED_PODS: &[Test] = &[
+    test(
+        "agent/plan/src/stages/static_pods/tests.rs",
+        "outdated_pod_is_stopped_and_kubelet_restarted_after_two_minutes",
+    ),
+    test(
+        "agent/plan/src/stages/static_pods/tests.rs",
+        "missing_pod_causes_one_kubelet_restart_after_five_minutes",
+    ),
+];
+
 pub(super) const OPERATION: &Argument = &Argument {
     label: "operation",
     text: "The steps of an operation are not stored. The next run of the agent finds the operation's \

@@ -256,6 +256,8 @@ fn assert_same_tree(scenario: &Scenario, actual: &Tree, expected: &Tree) {
 /// read, and disappear at reboot.
 fn comparable(scenario: &Scenario, mut tree: Tree) -> Tree {
     tree.retain(|path, _| !(path.starts_with("/run/machined") && is_temporary_file(path)));
+    // This record contains the time of each manifest change.
+    tree.remove(Path::new("/run/machined/static-pod-changes"));
     for path in ["/run/machined/etcd-restore", "/run/machined"] {
         tree.remove(Path::new(path));
     }

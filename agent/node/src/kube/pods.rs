@@ -8,8 +8,9 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use machine_plan::files::RenderedFile;
+use machine_plan::render::STATIC_POD_DIR;
 
-const STATIC_POD_NAMES: [&str; 4] = [
+pub(crate) const STATIC_POD_NAMES: [&str; 4] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",
@@ -19,21 +20,54 @@ const STATIC_POD_NAMES: [&str; 4] = [
 /// How many bytes are read from the end of a container log.
 const TAIL_BYTES: u64 = 16 * 1024;
 
-/// Returns the restart count of each control plane container that has a log.
+/// Returns the restart count of each control plane container that has a log. Only the pod of the
+/// current manifest counts, so that an earlier pod's crashes are not blamed on new settings.
 pub fn static_pod_restart_counts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
     let count = |name: &str| {
         Some((
             name.to_owned(),
-            newest_log(Path::new(logs), name, hostname)?.0,
+            newest_log(Path::new(logs), name, hostname, &current_uid(name)?)?.0,
         ))
     };
     STATIC_POD_NAMES.into_iter().filter_map(count).collect()
 }
 
-/// Returns the last lines of the container's newest log file.
+/// Returns the last lines that the container of the current manifest logged before it crashed.
 pub fn last_log_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
-    let newest = newest_log(Path::new(logs), name, hostname);
-    newest.map(|(_, path)| tail(&path)).unwrap_or_default()
+    let newest =
+        current_uid(name).and_then(|uid| newest_log(Path::new(logs), name, hostname, &uid));
+    newest
+        .map(|(attempt, path)| last_crash_log(attempt, &path))
+        .unwrap_or_default()
+}
+
+// A crash loop is detected when an attempt starts, so that attempt may not have logged its error yet.
+fn last_crash_log(attempt: u32, newest: &Path) -> Vec<String> {
+    let previous = tail(&newest.with_file_name(format!("{}.log", attempt.saturating_sub(1))));
+    if previous.is_empty() {
+        tail(newest)
+    } else {
+        previous
+    }
+}
+
+pub(super) fn pod_name_of_manifest(path: &str) -> Option<&'static str> {
+    STATIC_POD_NAMES
+        .into_iter()
+        .find(|name| manifest_path(name) == path)
+}
+
+/// Returns the UID in the named pod's manifest on disk.
+pub(super) fn current_uid(name: &str) -> Option<String> {
+    uid_in_manifest(&std::fs::read_to_string(manifest_path(name)).ok()?)
+}
+
+pub(super) fn uid_in_manifest(manifest: &str) -> Option<String> {
+    manifest.lines().find_map(uid).map(str::to_owned)
+}
+
+fn manifest_path(name: &str) -> String {
+    format!("{STATIC_POD_DIR}/{name}.yaml")
 }
 
 /// Whether the manifest on disk matches `desired`, apart from its UID, and kubelet has started a
@@ -69,13 +103,9 @@ fn uid(line: &str) -> Option<&str> {
     Some(line.trim().strip_prefix("uid: ")?.trim_matches('"'))
 }
 
-// A changed manifest creates a new pod with its own log directory, so use the newest directory.
-fn newest_log(logs: &Path, name: &str, hostname: &str) -> Option<(u32, PathBuf)> {
-    let pod = format!("kube-system_{name}-{hostname}_");
-    let folders = std::fs::read_dir(logs).ok()?.filter_map(Result::ok);
-    let folders = folders.filter(|f| f.file_name().to_string_lossy().starts_with(&pod));
-    let folder = folders.max_by_key(|f| f.metadata().and_then(|m| m.modified()).ok())?;
-    let files = std::fs::read_dir(folder.path().join(name)).ok()?;
+fn newest_log(logs: &Path, name: &str, hostname: &str, uid: &str) -> Option<(u32, PathBuf)> {
+    let files =
+        std::fs::read_dir(logs.join(format!("kube-system_{name}-{hostname}_{uid}/{name}"))).ok()?;
     let numbered = |path: PathBuf| Some((path.file_stem()?.to_str()?.parse().ok()?, path));
     let files = files.filter_map(Result::ok).map(|f| f.path());
     files
@@ -120,10 +150,15 @@ mod tests {
             "2026-01-01T00:00:01Z stderr F panic: no data\n2026-01-01T00:00:02Z stderr F bye\n",
         );
         put("10.log.gz", "junk");
-        let (count, path) = newest_log(logs.path(), "etcd", "cp1").unwrap();
+        // A reverted manifest leaves a log directory that is newer than the current pod's.
+        std::fs::create_dir_all(logs.path().join("kube-system_etcd-cp1_4567/etcd")).unwrap();
+        let (count, path) = newest_log(logs.path(), "etcd", "cp1", "0123").unwrap();
         assert_eq!(count, 10);
         assert_eq!(tail(&path), ["panic: no data", "bye"]);
-        assert!(newest_log(logs.path(), "etcd", "cp2").is_none());
-        assert!(newest_log(logs.path(), "kube-apiserver", "cp1").is_none());
+        assert_eq!(last_crash_log(count, &path), ["old"]);
+        std::fs::remove_file(folder.join("9.log")).unwrap();
+        assert_eq!(last_crash_log(count, &path), tail(&path));
+        assert!(newest_log(logs.path(), "etcd", "cp2", "0123").is_none());
+        assert!(newest_log(logs.path(), "kube-apiserver", "cp1", "0123").is_none());
     }
 }

@@ -10,7 +10,10 @@ use machine_plan::drain::DrainLimits;
 use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, STATIC_POD_DIR};
 
 use crate::host::image;
-use crate::kube::{KUBELET_KUBECONFIG, api_server_stop, drain, kubelet, kubelet_rotation};
+use crate::kube::{
+    KUBELET_KUBECONFIG, api_server_stop, drain, kubelet, kubelet_rotation, manifest_changes,
+    pod_verification,
+};
 use crate::ledger::ConfigEntry;
 use crate::network::{links, routes};
 use crate::paths::{per_boot_note_path, unit_note_path};
@@ -39,11 +42,13 @@ impl Node {
         match action {
             Action::WriteFile { file } => {
                 self.record_restart_if_static_pod(&file.path);
+                manifest_changes::record_if_manifest(&file.path, Some(file.content.expose()))?;
                 files::write_atomically(file)
             }
             Action::RemoveFile { path } => {
                 self.record_restart_if_static_pod(path);
                 api_server_stop::record_if_api_server_manifest(path)?;
+                manifest_changes::record_if_manifest(path, None)?;
                 files::remove_if_present(path)
             }
             Action::SetHostname { name } => facts::set_hostname(name),
@@ -99,6 +104,9 @@ impl Node {
             Action::StopUnit { unit } => {
                 self.systemd.stop(unit).await?;
                 files::remove_per_boot_note(&unit_note_path(unit))
+            }
+            Action::StopOutdatedPod { name, sandboxes } => {
+                pod_verification::stop_outdated_pod(name, sandboxes).await
             }
             Action::KeepControlPlanes { addresses } => {
                 Ok(self.ledger.store_control_plane_addresses(addresses)?)
@@ -225,11 +233,12 @@ impl Node {
     }
 }
 
-/// Removes or replaces files that would prevent the unit from working.
+/// Records a start of kubelet, and removes or replaces files that would prevent kubelet from working.
 fn prepare_unit_start(unit: &str, entry: &ConfigEntry) -> Result<(), NodeError> {
     if unit != kubelet::KUBELET_UNIT {
         return Ok(());
     }
+    manifest_changes::record_kubelet_start()?;
     let (folder, now) = (Path::new(kubelet::KUBELET_PKI_DIR), SystemTime::now());
     kubelet::remove_unusable_certificates(folder, node_name(entry), now)?;
     let Some(secrets) = &entry.bundle.secrets else {

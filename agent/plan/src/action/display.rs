@@ -23,6 +23,7 @@ impl Action {
             | Self::ReloadUnit { unit, .. }
             | Self::StartUnit { unit, .. }
             | Self::StopUnit { unit } => unit.clone(),
+            Self::StopOutdatedPod { name, .. } => format!("pod {name}"),
             Self::KeepControlPlanes { addresses } => {
                 let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
                 format!("control planes {}", addresses.join(", "))
@@ -89,6 +90,10 @@ impl fmt::Display for Action {
             Self::ReloadUnit { .. } => write!(f, "reload {object}"),
             Self::StartUnit { .. } => write!(f, "start {object}"),
             Self::StopUnit { .. } => write!(f, "stop {object}"),
+            Self::StopOutdatedPod { .. } => write!(
+                f,
+                "stop the outdated {object}, which kubelet has not stopped"
+            ),
             Self::KeepControlPlanes { .. } => write!(f, "store the addresses of {object}"),
             Self::ApplyObjects { .. } => write!(f, "apply {object}"),
             Self::MarkNode { .. } => {

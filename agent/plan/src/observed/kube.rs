@@ -73,6 +73,41 @@ pub struct ObservedKubernetes {
     pub renewed: i64,
     /// The container restart counts of the static pods, by name.
     pub static_pods: BTreeMap<String, u32>,
+    /// The static pods whose last manifest change has not taken effect, by name. `Absent` means
+    /// that there is no change to verify, or that containerd has not started.
+    #[serde(skip)]
+    pub pending_static_pods: Probe<BTreeMap<String, PendingStaticPod>>,
+}
+
+impl ObservedKubernetes {
+    /// Returns the state of the named static pod if the pod is known to differ from its manifest.
+    pub fn pending_static_pod(&self, name: &str) -> Option<&PendingStaticPod> {
+        self.pending_static_pods.seen()?.get(name)
+    }
+
+    /// Whether the named static pod differs from its manifest, or containerd cannot report that.
+    pub fn may_static_pod_be_outdated(&self, name: &str) -> bool {
+        matches!(self.pending_static_pods, Probe::Unreadable(_))
+            || self.pending_static_pod(name).is_some()
+    }
+}
+
+/// A static pod whose state in containerd differs from the manifest that the agent wrote or removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PendingStaticPod {
+    pub has_manifest: bool,
+    /// Whether kubelet has created the pod for the current manifest. The pod's container may still
+    /// be waiting for its image, or may be crashing.
+    pub is_created: bool,
+    /// The IDs of the sandboxes that belong to earlier manifests and have not been stopped.
+    pub outdated_sandboxes: Vec<String>,
+    /// Whether a container still runs in an outdated sandbox, and so holds the component's ports.
+    pub is_outdated_container_running: bool,
+    /// Whether the agent has replaced or removed the manifest since it last started kubelet.
+    pub replaced_since_kubelet_start: bool,
+    /// The time since the agent changed the manifest, started kubelet or stopped the outdated pod,
+    /// whichever was last.
+    pub waited: Duration,
 }
 
 /// The certificates in kubelet's store that are from a replaced CA. kubelet itself renews a

@@ -51,7 +51,7 @@ pub(super) fn plan_kubelet_start_or_restart(ctx: &StageContext<'_>) -> Verdict {
 
 /// Whether a kubelet restart for new keys has to wait, because the kubelet's only API server is
 /// restarting too. A kubelet that starts without an API server reports its node as not Ready, and
-/// is slow to replace the static pods.
+/// does not replace static pods.
 ///
 /// A restart for changed files never waits, because the API server may need that change.
 fn must_wait_for_api_server(ctx: &StageContext<'_>, actions: &[Action]) -> bool {

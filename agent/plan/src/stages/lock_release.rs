@@ -72,6 +72,11 @@ pub(super) fn plan_maintenance_lock_release(ctx: &StageContext<'_>) -> Verdict {
             "the kubelet is not running, so it has not picked up the changed manifest",
         );
     }
+    // The `static-pods` stage may still stop the outdated pod, which must happen under the lock.
+    let is_pending = |name| observed.kube.may_static_pod_be_outdated(name);
+    if is_pending("etcd") || is_pending("kube-apiserver") {
+        return keep_lock("the pod of etcd or the API server does not match its manifest yet");
+    }
     Verdict::from_actions(vec![Action::ReleaseLock {
         seen: observed_lock.clone(),
     }])

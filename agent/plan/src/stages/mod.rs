@@ -29,6 +29,7 @@ mod routes;
 mod serving;
 mod settings;
 mod stage;
+mod static_pods;
 #[cfg(test)]
 mod tests;
 mod units;
@@ -40,10 +41,11 @@ use crate::verdict::{ReconcilePlan, Verdict};
 use context::StageContext;
 pub use settings::advance_settings_trials;
 pub use stage::Stage;
+pub use static_pods::POD_CREATION_TIMEOUT;
 
 type StagePlanner = fn(&StageContext<'_>) -> Verdict;
 
-// Two planners call other planners directly instead of depending on their stages. The kubelet's
+// Some planners call other planners directly instead of depending on their stages. The kubelet's
 // planner checks whether etcd needs an operator's decision, and the lock's planner checks whether
 // etcd and the API server are healthy. A stage that is held for an unrelated reason, such as a
 // rejected sysctl, must not keep the lock from other machines.
@@ -51,7 +53,7 @@ type StagePlanner = fn(&StageContext<'_>) -> Verdict;
 // Manifests are written before the kubelet starts, so that it finds them at once; the `api` stage
 // checks that the pods run. A stage depends on another only if acting without it would be wrong or
 // useless.
-const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 21] = [
+const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 22] = [
     (Stage::Host, &[], host::plan_host_settings),
     // Depends on `host`, because the firewall rules contain the subnets of the node's address.
     (
@@ -84,6 +86,12 @@ const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 21] = [
         Stage::Kubelet,
         &[Stage::Certs, Stage::Runtime],
         kubelet::plan_kubelet_start_or_restart,
+    ),
+    // Does not depend on `etcd` or `kubelet`, because both may be waiting for a pod to be replaced.
+    (
+        Stage::StaticPods,
+        &[Stage::Certs, Stage::Runtime],
+        static_pods::plan_stuck_pod_replacement,
     ),
     (
         Stage::Api,

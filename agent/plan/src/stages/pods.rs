@@ -83,7 +83,7 @@ fn with_certificate_serial(
 
 /// Whether the `order` stage removes the manifests in this reconcile pass or has already removed
 /// them.
-fn is_stopping_for_operation(ctx: &StageContext<'_>) -> bool {
+pub(super) fn is_stopping_for_operation(ctx: &StageContext<'_>) -> bool {
     let open = ctx.observed.orders.machine.as_ref();
     open.is_some_and(PendingOperation::is_drained)
 }

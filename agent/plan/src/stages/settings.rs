@@ -145,7 +145,11 @@ fn restarts_if_healthy(
             observed.kube.api_server == Probe::Seen(()),
         ),
     };
-    if !healthy || plan.verdict(stage) != Some(&Verdict::Settled) {
+    // Until the pod is replaced, the process that responds has the previous settings.
+    let is_pending = observed
+        .kube
+        .may_static_pod_be_outdated(component.binary_name());
+    if !healthy || is_pending || plan.verdict(stage) != Some(&Verdict::Settled) {
         return None;
     }
     let unit = format!("{component}.service");

@@ -23,6 +23,8 @@ pub enum Stage {
     ControlPlane,
     /// Configures and runs the kubelet.
     Kubelet,
+    /// Verifies that the static pods match their manifests, and intervenes if kubelet is stuck.
+    StaticPods,
     /// Waits until the local API server is ready.
     Api,
     /// Writes the static pod manifests of the controller manager and the scheduler.
@@ -68,6 +70,7 @@ impl Stage {
             Self::Etcd => "etcd",
             Self::ControlPlane => "control-plane",
             Self::Kubelet => "kubelet",
+            Self::StaticPods => "static-pods",
             Self::Api => "api",
             Self::Controllers => "controllers",
             Self::Node => "node",

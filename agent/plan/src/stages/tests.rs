@@ -91,7 +91,7 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
             observed.host.files.remove(path);
         }
         Action::SetHostname { name } => observed.host.hostname.clone_from(name),
-        Action::RemoveLink { .. } => {}
+        Action::RemoveLink { .. } | Action::StopOutdatedPod { .. } => {}
         Action::IssueLeaf { leaf, .. } => {
             let ca = machine_pki::CertificateAuthority::generate(leaf.authority, at(NOW)).unwrap();
             let issued = ca.issue(&leaf.request, at(NOW)).unwrap();
@@ -437,6 +437,7 @@ fn removing_settings_deletes_their_files_and_updates_their_units() {
     let ca = CertificateAuthority::generate(CaKind::Machine, at(1_750_000_000)).unwrap();
     let more = desired_with(&format!(
         "  network:\n    interfaces: [{{name: eth0, dhcp: true}}, {{name: eth1, dhcp: true}}]\n    \
+         ethernet: [{{name: eth0, rings: {{rx: 512}}}}]\n    \
          nameservers: [192.0.2.1]\n    timeServers: [192.0.2.2]\n  \
          volumes: [{{name: a, disk: {{serial: S1}}, mountPath: /var/mnt/a}}]\n  \
          kernelModules: [nf_conntrack hashsize=131072]\n  trustedCAs: [{}]\n  \
@@ -460,6 +461,7 @@ fn removing_settings_deletes_their_files_and_updates_their_units() {
             "/etc/udev/rules.d/90-machined.rules",
             "/etc/systemd/system.conf.d/90-machined.conf",
             "/etc/machined-swap/bytes",
+            "/etc/machined-ethernet/settings.json",
             "/etc/iscsi/initiatorname.iscsi",
             "/etc/systemd/netlogd.conf",
         ];

@@ -9,7 +9,8 @@ use std::time::SystemTime;
 use machine_config::Role;
 use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::observed::{
-    KubeProxyRemnants, ObservedHost, ObservedKubernetes, ObservedNode, ObservedPeerNode, Probe,
+    KubeProxyRemnants, ObservedHost, ObservedKubernetes, ObservedNode, ObservedPeerNode,
+    PendingStaticPod, Probe,
 };
 use machine_plan::serving::KubeletServingCsr;
 
@@ -20,7 +21,7 @@ use crate::network::proxy;
 use crate::paths::{per_boot_note_path, unit_note_path};
 use crate::probe::probe_if;
 
-/// The results of querying the API servers.
+/// The results of querying the API servers and containerd.
 pub(super) struct KubeProbeResults {
     certificate: Probe<()>,
     api_server: Probe<()>,
@@ -30,6 +31,7 @@ pub(super) struct KubeProbeResults {
     peers: Probe<Arc<[ObservedPeerNode]>>,
     serving: Probe<Arc<[KubeletServingCsr]>>,
     serving_reported: BTreeMap<String, BTreeSet<String>>,
+    pending_pods: Probe<BTreeMap<String, PendingStaticPod>>,
 }
 
 pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbeResults {
@@ -41,7 +43,7 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbe
             .certificate_requests
             .probe_client_certificate(folder, name, SystemTime::now());
     let (serving, serving_reported) = machine.kube.pending_serving_csrs();
-    let (api_server, endpoint, minors, node, peers) = futures_util::join!(
+    let (api_server, endpoint, minors, node, peers, pending_pods) = futures_util::join!(
         probe_if(
             role.is_control_plane(),
             machine.probe_local_api_server(entry)
@@ -57,6 +59,10 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbe
             role.is_kubernetes_node(),
             machine.fetch_other_nodes(entry, name)
         ),
+        Box::pin(probe_if(
+            role.is_control_plane(),
+            machine.static_pods.find_pending_pods(name)
+        )),
     );
     KubeProbeResults {
         certificate,
@@ -67,6 +73,7 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbe
         peers,
         serving,
         serving_reported,
+        pending_pods,
     }
 }
 
@@ -153,7 +160,16 @@ impl KubeProbeResults {
             api_server: self.api_server,
             api_server_pod_is_pending: desired.api_server.as_ref().is_some_and(|manifest| {
                 let (logs, hostname) = (desired.pod_logs_dir(), &desired.hostname);
-                !pods::has_static_pod_started(logs, "kube-apiserver", hostname, &manifest.path)
+                // A restored manifest still has the logs of its earlier pod.
+                self.pending_pods
+                    .seen()
+                    .is_some_and(|pods| pods.contains_key("kube-apiserver"))
+                    || !pods::has_static_pod_started(
+                        logs,
+                        "kube-apiserver",
+                        hostname,
+                        &manifest.path,
+                    )
             }),
             endpoint: self.endpoint,
             cluster_minor: self.minors.0,
@@ -181,6 +197,7 @@ impl KubeProbeResults {
             api_server_manifest_removed_at: api_server_stop::manifest_removed_at(),
             renewed: machine.last_restart.load(Ordering::Relaxed),
             static_pods: pods::static_pod_restart_counts(desired.pod_logs_dir(), &desired.hostname),
+            pending_static_pods: self.pending_pods,
         }
     }
 }
