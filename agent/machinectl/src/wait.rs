@@ -190,6 +190,15 @@ pub fn is_not_applied(condition: &Condition) -> bool {
     NOT_APPLIED_CONDITIONS.contains(&condition.name.as_str())
 }
 
+fn is_crash_loop(condition: &Condition) -> bool {
+    condition.name.ends_with("-crash-loop")
+}
+
+/// Formats a condition's log lines for appending to its message, each on a new line.
+pub fn quote_log(log: &[String]) -> String {
+    log.iter().map(|line| format!("\n  | {line}")).collect()
+}
+
 /// Fails if a component rejected part of the awaited config. This is checked only after the machine
 /// has settled, when every component has tried the config.
 fn ensure_fully_applied(
@@ -230,10 +239,7 @@ fn check_goal(goal: WaitGoal, status: &StatusResponse) -> Option<WaitOutcome> {
         WaitGoal::Applied(generation) if status.generation < generation => None,
         // A config does not count as applied while a component is in a crash loop.
         WaitGoal::Applied(_) if status.settled => {
-            let crash_looping = status
-                .conditions
-                .iter()
-                .any(|condition| condition.name.ends_with("-crash-loop"));
+            let crash_looping = status.conditions.iter().any(is_crash_loop);
             let reached = if status.next_boot.is_empty() {
                 WaitOutcome::Complete
             } else {

@@ -1,6 +1,9 @@
 //! The `health` command, which checks the machines and the cluster and reports every problem, not
 //! only the first.
 
+mod cause_order;
+mod host_checks;
+
 use machine_plan::api_states::StageVerdict;
 use machine_plan::rollout::RolloutPhase;
 use std::fmt;
@@ -46,6 +49,8 @@ pub(super) struct HealthFinding {
     pub(super) check: String,
     pub(super) cause: String,
     pub(super) next: String,
+    /// The last log lines of a component that crashed.
+    pub(super) log: Vec<String>,
 }
 
 /// Formats a finding as a paragraph rather than a table row, because causes are long and a
@@ -53,7 +58,8 @@ pub(super) struct HealthFinding {
 impl fmt::Display for HealthFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = self.cause.trim_end().replace('\n', "\n    ");
-        writeln!(f, "{}: {}: {cause}", self.node, self.check)?;
+        let log = wait::quote_log(&self.log);
+        writeln!(f, "{}: {}: {cause}{log}", self.node, self.check)?;
         match self.next.as_str() {
             "" => Ok(()),
             next => writeln!(f, "  next: {next}"),
@@ -69,6 +75,7 @@ impl HealthFinding {
             check,
             cause,
             next: String::new(),
+            log: Vec::new(),
         }
     }
 
@@ -84,7 +91,8 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
     let targets = session.targets()?;
     let outcomes =
         fleet::run_concurrently(targets, |target| connect_and_fetch_report(session, target)).await;
-    let findings = collect_findings(session, &outcomes);
+    let mut findings = collect_findings(session, &outcomes);
+    host_checks::add_failed_host_checks(session, &outcomes, &mut findings).await;
     // A change that waits for the next boot is reported, but is not a problem.
     for (node, report) in fleet::successes(&outcomes) {
         for change in &report.status.next_boot {
@@ -108,7 +116,13 @@ pub(super) fn collect_findings(
     let for_machine = |outcome: &MachineOutcome<MachineHealthReport>| {
         machine_findings(outcome, &session.node_flag_value(&outcome.target))
     };
-    findings.extend(outcomes.iter().flat_map(for_machine));
+    // One control plane's crash causes symptoms on all other machines.
+    let mut machines: Vec<_> = outcomes.iter().collect();
+    machines.sort_by_key(|outcome| {
+        let report = outcome.result.as_ref().ok();
+        report.map(|report| cause_order::lowest_layer(&report.status.conditions))
+    });
+    findings.extend(machines.into_iter().flat_map(for_machine));
     findings.extend(cluster_findings(outcomes));
     findings
 }
@@ -232,13 +246,16 @@ fn machine_findings(
 }
 
 fn condition_findings(node: &str, status: &StatusResponse) -> Vec<HealthFinding> {
-    let conditions = status.conditions.iter().map(|condition| {
+    let conditions = cause_order::causes_first(&status.conditions).map(|condition| {
         let check = format!("{} {}", condition.name, condition.object)
             .trim_end()
             .to_owned();
         let (cause, next) =
             output::split_cause_and_next_step(&condition.message, &condition.next_step);
-        HealthFinding::new(node, check, cause).with_next_step(next)
+        HealthFinding {
+            log: condition.log.clone(),
+            ..HealthFinding::new(node, check, cause).with_next_step(next)
+        }
     });
     conditions.collect()
 }
@@ -367,6 +384,7 @@ fn print_findings(
             "check": finding.check,
             "cause": finding.cause,
             "next": finding.next,
+            "log": finding.log,
         })
     });
     let value = json!({

@@ -5,9 +5,9 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use machine_config::cluster_file::HiddenValues;
-use machined_proto::v1::StatusResponse;
+use machined_proto::v1::{Condition, StatusResponse};
 
-use super::is_kubernetes_node;
+use super::{is_crash_loop, is_kubernetes_node, quote_log};
 use crate::time;
 
 /// How long a wait may go without output before it prints what it is still waiting for.
@@ -27,6 +27,8 @@ pub struct ProgressPrinter {
     started: Instant,
     last_states: BTreeMap<String, String>,
     last_line: tokio::time::Instant,
+    /// The name and object of each printed crash condition, and whether it had log lines.
+    reported_crashes: Vec<(String, bool)>,
 }
 
 impl ProgressPrinter {
@@ -42,6 +44,7 @@ impl ProgressPrinter {
             started,
             last_states: BTreeMap::new(),
             last_line: tokio::time::Instant::now(),
+            reported_crashes: Vec::new(),
         }
     }
 
@@ -116,6 +119,33 @@ impl ProgressPrinter {
             };
             self.print_if_changed("kubernetes node", ready);
         }
+        for report in self.new_crash_reports(&status.conditions) {
+            self.print(&report);
+        }
+    }
+
+    /// Describes each crash once, with its log lines. `settings-refused` counts as a crash, because
+    /// the agent may revert the settings and clear the crash loop between two polls.
+    fn new_crash_reports(&mut self, conditions: &[Condition]) -> Vec<String> {
+        let previous = std::mem::take(&mut self.reported_crashes);
+        let is_crash = |one: &&Condition| is_crash_loop(one) || one.name == "settings-refused";
+        let mut reports = Vec::new();
+        for crash in conditions.iter().filter(is_crash) {
+            let key = (
+                format!("{} {}", crash.name, crash.object),
+                !crash.log.is_empty(),
+            );
+            if !previous.contains(&key) {
+                reports.push(format!(
+                    "{}: {}{}",
+                    key.0,
+                    crash.message,
+                    quote_log(&crash.log)
+                ));
+            }
+            self.reported_crashes.push(key);
+        }
+        reports
     }
 }
 
@@ -124,6 +154,25 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
+
+    #[test]
+    fn crash_loop_is_reported_once_with_its_log_and_again_if_it_returns() {
+        let crash = |restarts: u32| {
+            [Condition {
+                name: "pod-crash-loop".into(),
+                object: "etcd".into(),
+                message: format!("restarted {restarts} times"),
+                log: vec!["unknown flag".into()],
+                ..Default::default()
+            }]
+        };
+        let mut progress = ProgressPrinter::new("cp1");
+        let report = ["pod-crash-loop etcd: restarted 3 times\n  | unknown flag"];
+        assert_eq!(progress.new_crash_reports(&crash(3)), report);
+        assert!(progress.new_crash_reports(&crash(4)).is_empty());
+        assert!(progress.new_crash_reports(&[]).is_empty());
+        assert_eq!(progress.new_crash_reports(&crash(3)), report);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_long_wait_prints_a_line_every_30_seconds() {

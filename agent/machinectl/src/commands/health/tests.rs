@@ -170,3 +170,33 @@ fn machines_with_no_etcd_member_in_common_are_reported_as_a_cluster_finding() {
             .starts_with("cp1 and cp3 have no etcd member in common")
     );
 }
+
+#[test]
+fn root_cause_is_listed_first_with_its_log_lines() {
+    let condition = |name: &str, object: &str| Condition {
+        name: name.into(),
+        object: object.into(),
+        message: "failed".into(),
+        ..Default::default()
+    };
+    let status = StatusResponse {
+        conditions: vec![
+            condition("endpoint-silent", "192.0.2.1"),
+            condition("pod-crash-loop", "kube-apiserver"),
+            condition("etcd-down", "etcd"),
+            Condition {
+                log: vec!["unknown flag".into()],
+                ..condition("settings-refused", "etcd")
+            },
+        ],
+        ..Default::default()
+    };
+    let findings = condition_findings("cp1", &status);
+    assert_eq!(
+        findings.iter().map(ToString::to_string).collect::<String>(),
+        "cp1: settings-refused etcd: failed\n  | unknown flag\n\
+         cp1: etcd-down etcd: failed\n\
+         cp1: pod-crash-loop kube-apiserver: failed\n\
+         cp1: endpoint-silent 192.0.2.1: failed\n"
+    );
+}
