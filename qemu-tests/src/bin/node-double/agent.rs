@@ -15,7 +15,7 @@ use crate::units::{AGENT, Units};
 /// The unit's RestartSec.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-const AGENT_PROGRAM: &str = "/opt/machined";
+pub(crate) const AGENT_PROGRAM: &str = "/opt/machined";
 const LOG: &str = "/var/log/machined.log";
 const CREDENTIALS: &str = "/run/credentials";
 

@@ -4,6 +4,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{ExitCode, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Context;
 use rustix::process::Signal;
@@ -15,7 +16,7 @@ use crate::containers::Pods;
 use crate::extra_processes::ExtraProcesses;
 use crate::services::Services;
 use crate::units::{AGENT, FIREWALL, ShutdownAction, Units};
-use crate::{agent, clock, kubelet, oneshot, report, slots};
+use crate::{agent, clock, cri, kubelet, oneshot, report, slots};
 
 pub(crate) const ADDRESS: &str = "unix:path=/run/dbus/system_bus_socket";
 const SYSTEMD: &str = "/org/freedesktop/systemd1";
@@ -60,6 +61,7 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
         ended = agent::supervise(units.clone()) => { ended?; units.wait_for_shutdown().await }
         ended = kubelet::run(units.clone(), pods.clone()) => { ended?; ShutdownAction::Off }
         ended = kubelet::healthz(units.clone()) => { ended?; ShutdownAction::Off }
+        ended = cri::serve(pods.clone()) => { ended?; ShutdownAction::Off }
         () = report::run(units.clone()) => ShutdownAction::Off,
     };
     println!("node: shutting down: {down:?}");
@@ -148,6 +150,9 @@ type UnitListEntry = (
     OwnedObjectPath,
 );
 
+/// Clients match a job's result by its ID, so concurrent jobs need different IDs.
+static NEXT_JOB_ID: AtomicU32 = AtomicU32::new(1);
+
 struct Manager(Units, Services);
 
 impl Manager {
@@ -184,21 +189,24 @@ impl Manager {
             _ if let Some(done) = slots::run_release_unit(unit) => {
                 done.map_err(|error| fdo::Error::Failed(format!("{error:#}")))?;
             }
-            _ if self.1.job(operation, unit) => {}
-            ("stop", _) => {}
+            _ if Services::contains(unit) => {}
+            ("stop", _) => self.0.mark_stopped(unit),
+            ("start", _) if self.0.is_active(unit) => {}
             _ => self.0.mark_running(unit),
         }
-        let job = format!("{SYSTEMD}/job/1");
+        let id = NEXT_JOB_ID.fetch_add(1, Ordering::Relaxed);
+        let job = format!("{SYSTEMD}/job/{id}");
         let job = OwnedObjectPath::try_from(job).map_err(|e| fdo::Error::Failed(e.to_string()))?;
         let (connection, ended, unit) = (connection.clone(), job.clone(), unit.to_owned());
-        let units = self.0.clone();
+        let (units, services, operation) = (self.0.clone(), self.1.clone(), operation.to_owned());
         tokio::spawn(async move {
+            services.job(&operation, &unit).await;
             let result = match once {
                 Some(file) => oneshot::run(&units, &unit, file).await,
                 None => result,
             };
             let emitter = SignalEmitter::new(&connection, SYSTEMD)?;
-            Self::job_removed(&emitter, 1, ended.into(), &unit, result).await
+            Self::job_removed(&emitter, id, ended.into(), &unit, result).await
         });
         Ok(job)
     }
@@ -286,7 +294,15 @@ impl Manager {
         self.job("stop", &name, connection).await
     }
 
-    fn reset_failed_unit(&self, _name: String) {}
+    fn reset_failed_unit(&self, name: String) {
+        if self
+            .0
+            .get(&name)
+            .is_some_and(|unit| unit.active == "failed")
+        {
+            self.0.mark_stopped(&name);
+        }
+    }
 
     #[zbus(signal)]
     async fn job_removed(
@@ -332,7 +348,8 @@ impl Service {
 
     #[zbus(property)]
     fn exec_main_status(&self) -> i32 {
-        0
+        let UnitObject(units, name) = &self.0;
+        units.get(name).map_or(0, |unit| unit.exit_status)
     }
 
     #[zbus(property, name = "NRestarts")]

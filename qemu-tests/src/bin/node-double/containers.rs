@@ -1,237 +1,167 @@
-//! Runs static pods as plain processes. Each pod's only container runs in the node's network and
-//! file system, which is equivalent to host networking and host paths. Like real containers, the
-//! processes outlive the kubelet. They are restarted as the kubelet would: first at once, then with
-//! exponential backoff.
+//! Mocks containerd by running static pods as plain processes. Each pod's only container runs in the
+//! node's network and file system, which is equivalent to host networking and host paths. Like real
+//! containers, the processes outlive the kubelet, and only the kubelet restarts them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
-use tokio::process::Command;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::process::{Child, Command};
 
+use crate::manifest::PodSpec;
 use crate::{clock, image};
 
-const LOGS: &str = "/var/log/pods";
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The kubelet's restart backoff. It applies from the second restart on and doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
-
-/// The termination grace period, in seconds, if the manifest sets none.
-const DEFAULT_GRACE_SECONDS: u64 = 30;
-
-/// The running pods, keyed by manifest path.
+/// The sandboxes that have not been stopped, keyed by pod UID.
 #[derive(Clone, Default)]
-pub(crate) struct Pods(Arc<Mutex<BTreeMap<String, Running>>>);
+pub(crate) struct Pods(Arc<Mutex<BTreeMap<String, Sandbox>>>);
 
-struct Running {
-    manifest: String,
-    name: String,
-    pid: Arc<Mutex<Option<Pid>>>,
-    stop: watch::Sender<bool>,
-    task: JoinHandle<()>,
+/// A pod's sandbox with its latest container. The sandbox remains when the container exits.
+#[derive(Clone)]
+pub(crate) struct Sandbox {
+    pub(crate) spec: Arc<PodSpec>,
+    pub(crate) attempt: u32,
+    pub(crate) started: SystemTime,
+    /// The container's process, until the process exits.
+    pub(crate) pid: Option<Pid>,
+    pub(crate) exited: Option<Instant>,
+    pub(crate) is_stopping: bool,
 }
 
 impl Pods {
-    /// Starts and stops pods to match the manifests. A pod whose manifest changed is stopped now
-    /// and started by a later call.
-    pub(crate) fn reconcile(&self, wanted: &BTreeMap<String, String>) {
-        let mut running = self.lock();
-        running.retain(|_, pod| !pod.task.is_finished());
-        for (path, pod) in running.iter() {
-            if wanted.get(path) != Some(&pod.manifest) && !*pod.stop.borrow() {
-                println!("node: stopping pod {}", pod.name);
-                pod.stop.send_replace(true);
+    pub(crate) fn list(&self) -> Vec<Sandbox> {
+        self.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn get(&self, uid: &str) -> Option<Sandbox> {
+        self.lock().get(uid).cloned()
+    }
+
+    /// Starts the pod's next container, and creates the sandbox if there is none.
+    pub(crate) fn start(&self, spec: &Arc<PodSpec>) -> anyhow::Result<()> {
+        let (attempt, log) = create_next_log(&spec.log_directory())?;
+        let child = spawn(spec, log);
+        let pid = child.as_ref().ok().and_then(Child::id);
+        let sandbox = Sandbox {
+            spec: Arc::clone(spec),
+            attempt,
+            started: SystemTime::now(),
+            pid: pid.and_then(|id| Pid::from_raw(id.cast_signed())),
+            exited: child.is_err().then(Instant::now),
+            is_stopping: false,
+        };
+        self.lock().insert(spec.uid.clone(), sandbox);
+        let (mut child, pods, spec) = (child?, self.clone(), Arc::clone(spec));
+        tokio::spawn(async move {
+            if let Ok(status) = child.wait().await {
+                println!("node: pod {} ended: {status}", spec.name);
             }
-        }
-        for (path, manifest) in wanted {
-            if running.contains_key(path) {
-                continue;
+            if let Some(sandbox) = pods.lock().get_mut(&spec.uid) {
+                (sandbox.pid, sandbox.exited) = (None, Some(Instant::now()));
             }
-            match Pod::read(manifest) {
-                Ok(pod) => {
-                    println!("node: starting pod {}", pod.name);
-                    let (stop, stop_requested) = watch::channel(false);
-                    let (pid, name) = (Arc::default(), pod.name.clone());
-                    let task = tokio::spawn(pod.run(Arc::clone(&pid), stop_requested));
-                    let manifest = manifest.clone();
-                    let pod = Running {
-                        manifest,
-                        name,
-                        pid,
-                        stop,
-                        task,
-                    };
-                    running.insert(path.clone(), pod);
-                }
-                Err(error) => println!("node: cannot run {path}: {error:#}"),
+        });
+        Ok(())
+    }
+
+    /// Stops a pod's container and sandbox in the background, unless the pod is already stopping.
+    pub(crate) fn request_stop(&self, uid: &str) {
+        let mut all = self.lock();
+        let Some(sandbox) = all.get_mut(uid).filter(|sandbox| !sandbox.is_stopping) else {
+            return;
+        };
+        sandbox.is_stopping = true;
+        println!("node: stopping pod {}", sandbox.spec.name);
+        let (pods, spec) = (self.clone(), Arc::clone(&sandbox.spec));
+        tokio::spawn(async move { pods.stop_sandbox(&spec.uid, spec.grace).await });
+    }
+
+    pub(crate) async fn stop_sandbox(&self, uid: &str, grace: Duration) {
+        self.stop_container(uid, grace).await;
+        self.lock().remove(uid);
+    }
+
+    /// Sends SIGTERM to a pod's container, sends SIGKILL after `grace`, and waits for the exit.
+    pub(crate) async fn stop_container(&self, uid: &str, grace: Duration) {
+        let current = || self.get(uid)?.pid;
+        let Some(pid) = current() else { return };
+        let exit = || async {
+            while current() == Some(pid) {
+                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
+        };
+        // Ignore the errors if the process has just exited.
+        let _ = kill_process(pid, Signal::TERM);
+        if tokio::time::timeout(grace, exit()).await.is_err() {
+            println!("node: killing pod {uid} after its grace period");
+            let _ = kill_process(pid, Signal::KILL);
+            exit().await;
         }
     }
 
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
-        for pod in self.lock().values().filter(|pod| pod.name == name) {
-            if let Some(pid) = *locked(&pod.pid) {
-                // Ignore the error if the process has just exited.
-                let _ = kill_process(pid, signal);
-            }
+        let named = self.list().into_iter().filter(|pod| pod.spec.name == name);
+        for pid in named.filter_map(|pod| pod.pid) {
+            // Ignore the error if the process has just exited.
+            let _ = kill_process(pid, signal);
         }
     }
 
     /// Stops all pods at once, each within its grace period.
     pub(crate) async fn stop_all(&self) {
-        let all = std::mem::take(&mut *self.lock());
-        for pod in all.values() {
-            pod.stop.send_replace(true);
+        for sandbox in self.list() {
+            self.request_stop(&sandbox.spec.uid);
         }
-        for pod in all.into_values() {
-            let _ = pod.task.await;
+        while !self.list().is_empty() {
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Running>> {
-        locked(&self.0)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Sandbox>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// Creates the log of a container's next attempt. As in kubelet's `calcRestartCountByLogDir`, the
+/// numbers continue after a reboot.
+fn create_next_log(directory: &Path) -> std::io::Result<(u32, File)> {
+    std::fs::create_dir_all(directory)?;
+    let files = std::fs::read_dir(directory)?.flatten();
+    let attempts = files.filter_map(|file| file.path().file_stem()?.to_str()?.parse::<u32>().ok());
+    let attempt = attempts.max().map_or(0, |last| last + 1);
+    let path = directory.join(format!("{attempt}.log"));
+    Ok((
+        attempt,
+        File::options().create(true).append(true).open(path)?,
+    ))
 }
 
-struct Pod {
-    name: String,
-    command: Vec<String>,
-    folders: Vec<String>,
-    logs: PathBuf,
-    grace: Duration,
-}
-
-impl Pod {
-    fn read(manifest: &str) -> anyhow::Result<Self> {
-        let pod: Value = serde_saphyr::from_str(manifest)?;
-        let text = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
-        let host_network = pod.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
-        ensure!(host_network, "only pods with hostNetwork are supported");
-        let words = pod.pointer("/spec/containers/0/command");
-        let words = words
-            .and_then(Value::as_array)
-            .context("the container has no command")?;
-        let words = words.iter().filter_map(Value::as_str);
-        let command = words.map(image::resolve);
-        let mut folders = Vec::new();
-        let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array);
-        for volume in volumes.into_iter().flatten() {
-            let at = |at: &str| volume.pointer(at).and_then(Value::as_str);
-            let path = at("/hostPath/path").context("only hostPath volumes are supported")?;
-            match at("/hostPath/type") {
-                Some("DirectoryOrCreate") => folders.push(path.to_owned()),
-                _ => ensure!(Path::new(path).exists(), "{path} is missing"),
-            }
-        }
-        let name = text("/metadata/name").to_owned();
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname")?;
-        let (host, uid) = (host.trim(), text("/metadata/uid"));
-        let folder = format!("kube-system_{name}-{host}_{uid}");
-        let grace = pod.pointer("/spec/terminationGracePeriodSeconds");
-        let grace = grace
-            .and_then(Value::as_u64)
-            .unwrap_or(DEFAULT_GRACE_SECONDS);
-        Ok(Self {
-            command: command.collect(),
-            folders,
-            logs: Path::new(LOGS).join(folder).join(&name),
-            grace: Duration::from_secs(grace),
-            name,
-        })
+fn spawn(spec: &PodSpec, log: File) -> anyhow::Result<Child> {
+    let mut words = spec.command.iter().map(|word| image::resolve(word));
+    let program = words.next().context("the container's command is empty")?;
+    let mut child = Command::from(clock::command(&program))
+        .args(words)
+        .env_clear()
+        // kubeadm's manifests name binaries without a path, and rely on the container image's PATH.
+        .env("PATH", "/opt/kubernetes:/usr/sbin:/usr/bin")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("start {program}"))?;
+    clock::resume(child.id())?;
+    if let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) {
+        tokio::spawn(write_cri_log(out, "stdout", log.try_clone()?));
+        tokio::spawn(write_cri_log(err, "stderr", log));
     }
-
-    async fn run(self, pid: Arc<Mutex<Option<Pid>>>, mut stop: watch::Receiver<bool>) {
-        let (mut backoff, mut restarts) = (Duration::ZERO, 0_u32);
-        loop {
-            let started = Instant::now();
-            match self.run_once(restarts, &pid, &mut stop).await {
-                Ok(true) => return,
-                Ok(false) => {}
-                Err(error) => println!("node: cannot run pod {}: {error:#}", self.name),
-            }
-            if started.elapsed() > 2 * MAX_BACKOFF {
-                backoff = Duration::ZERO;
-            }
-            tokio::select! {
-                () = tokio::time::sleep(backoff) => {}
-                _ = stop.wait_for(|stop| *stop) => return,
-            }
-            backoff = (2 * backoff).clamp(INITIAL_BACKOFF, MAX_BACKOFF);
-            restarts += 1;
-        }
-    }
-
-    // Runs the container once. Returns `true` if it was stopped on request, and `false` if it
-    // exited.
-    async fn run_once(
-        &self,
-        restarts: u32,
-        pid: &Mutex<Option<Pid>>,
-        stop: &mut watch::Receiver<bool>,
-    ) -> anyhow::Result<bool> {
-        for folder in &self.folders {
-            std::fs::create_dir_all(folder)?;
-        }
-        std::fs::create_dir_all(&self.logs)?;
-        let [program, arguments @ ..] = self.command.as_slice() else {
-            anyhow::bail!("the container's command is empty");
-        };
-        let mut child = Command::from(clock::command(program))
-            .args(arguments)
-            .env_clear()
-            // kubeadm's manifests name binaries without a path, and rely on the container image's
-            // PATH.
-            .env("PATH", "/opt/kubernetes:/usr/sbin:/usr/bin")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .with_context(|| format!("start {program}"))?;
-        clock::resume(child.id())?;
-        *locked(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let log = self.logs.join(format!("{restarts}.log"));
-        let log = File::options().create(true).append(true).open(log)?;
-        if let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) {
-            tokio::spawn(write_cri_log(out, "stdout", log.try_clone()?));
-            tokio::spawn(write_cri_log(err, "stderr", log));
-        }
-        let stop_requested = tokio::select! {
-            ended = child.wait() => {
-                println!("node: pod {} ended: {}", self.name, ended?);
-                false
-            }
-            _ = stop.wait_for(|stop| *stop) => true,
-        };
-        if stop_requested {
-            if let Some(pid) = *locked(pid) {
-                let _ = kill_process(pid, Signal::TERM);
-            }
-            if tokio::time::timeout(self.grace, child.wait())
-                .await
-                .is_err()
-            {
-                println!("node: killing pod {} after its grace period", self.name);
-                child.kill().await?;
-            }
-        }
-        *locked(pid) = None;
-        Ok(stop_requested)
-    }
+    Ok(child)
 }
 
 /// Writes a stream to the log in the CRI format: timestamp, stream name, full or partial flag, and
@@ -239,6 +169,8 @@ impl Pod {
 async fn write_cri_log(stream: impl AsyncRead + Unpin, name: &str, mut log: File) {
     let mut lines = BufReader::new(stream).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let _ = writeln!(log, "{} {name} F {line}", jiff::Timestamp::now());
+        // Like containerd, write each line in one call.
+        let line = format!("{} {name} F {line}\n", jiff::Timestamp::now());
+        let _ = log.write_all(line.as_bytes());
     }
 }

@@ -9,7 +9,15 @@ use tokio::process::Command;
 use crate::units::Units;
 use crate::{clock, image};
 
-const UNITS: [(&str, &str); 3] = [
+const UNITS: [(&str, &str); 5] = [
+    (
+        "machined-scan@processes.service",
+        "ExecStart=/usr/bin/machined scan processes",
+    ),
+    (
+        "machined-scan@usage.service",
+        "ExecStart=/usr/bin/machined scan usage",
+    ),
     (
         "machined-etcd-backup.service",
         include_str!("../../../../agent/machined/dist/machined-etcd-backup.service"),

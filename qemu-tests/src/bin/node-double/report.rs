@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::http::KubectlProxy;
 use crate::image;
-use crate::units::{KUBELET, Units};
+use crate::units::Units;
 
 const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
@@ -31,13 +31,16 @@ pub(crate) async fn run(units: Units) {
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut proxy, mut last, mut last_error) = (None, None, String::new());
+    let mut running = None;
     loop {
         ticker.tick().await;
-        if !units.is_active(KUBELET) || units.is_shutting_down() {
-            (proxy, last) = (None, None);
-            continue;
+        // A restarted kubelet opens new connections and registers its node again.
+        if running != units.kubelet_invocation() {
+            (proxy, last, running) = (None, None, units.kubelet_invocation());
         }
-        match sync_node(&mut proxy, &mut last).await {
+        let Some(invocation) = running else { continue };
+        let on_pod_list = || units.record_kubelet_listed_pods(invocation);
+        match sync_node(&mut proxy, &mut last, on_pod_list).await {
             Ok(()) => last_error.clear(),
             Err(error) => {
                 let why = format!("{error:#}");
@@ -56,6 +59,7 @@ type LastStatusUpdate = Option<(Instant, bool)>;
 async fn sync_node(
     proxy: &mut Option<KubectlProxy>,
     last: &mut LastStatusUpdate,
+    on_pod_list: impl FnOnce(),
 ) -> anyhow::Result<()> {
     if !Path::new(KUBECONFIG).exists() && Path::new(CERTIFICATE).exists() {
         write_kubeconfig()?;
@@ -74,6 +78,11 @@ async fn sync_node(
         return Ok(());
     };
     let node = Node::read()?;
+    let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", node.name);
+    let (code, pods) = proxy.request("GET", &path, "json", &Value::Null).await?;
+    if code == 200 {
+        on_pod_list();
+    }
     if last.is_none() {
         node.register(proxy).await?;
     }
@@ -83,7 +92,7 @@ async fn sync_node(
         node.renew_lease(proxy).await?;
         *last = Some((Instant::now(), ready));
     }
-    node.sync_pods(proxy).await
+    Node::sync_pods(proxy, &pods).await
 }
 
 /// Writes the kubeconfig as a worker's kubelet does: from the bootstrap kubeconfig and its own
@@ -269,9 +278,7 @@ impl Node {
 
     /// Advances simulated pods and deletes terminating pods. Only static pods really run here, so
     /// there is nothing to stop first.
-    async fn sync_pods(&self, proxy: &KubectlProxy) -> anyhow::Result<()> {
-        let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name);
-        let (_, pods) = proxy.request("GET", &path, "json", &Value::Null).await?;
+    async fn sync_pods(proxy: &KubectlProxy, pods: &Value) -> anyhow::Result<()> {
         for pod in pods["items"].as_array().into_iter().flatten() {
             let metadata = &pod["metadata"];
             simulate_pod_start(proxy, pod).await?;

@@ -15,6 +15,9 @@ use tokio::sync::watch;
 use crate::clock;
 use crate::units::Units;
 
+/// How long a process may take to exit before it is killed. This is etcd's TimeoutStopSec.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The units' RestartSec.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
@@ -99,40 +102,57 @@ impl Services {
         }
     }
 
-    /// Executes a systemd job. Returns `false` if the unit is not one of these services.
-    pub(crate) fn job(&self, operation: &str, unit: &str) -> bool {
-        let Some(service) = SERVICES.iter().find(|service| service.unit == unit) else {
-            return false;
-        };
-        if let Some(companion) = service.companion.filter(|_| operation != "reload") {
-            self.job(operation, companion);
-        }
-        let is_running = self.units.get(unit).is_some_and(|unit| unit.pid.is_some());
-        match operation {
-            "reload" if is_running => self.units.signal(unit, service.reload),
-            "start" if is_running => {}
-            "stop" => self.stop(service),
-            _ => {
-                self.stop(service);
-                self.start(service);
-            }
-        }
-        true
+    pub(crate) fn contains(unit: &str) -> bool {
+        SERVICES.iter().any(|service| service.unit == unit)
     }
 
-    fn stop(&self, service: &'static Service) {
+    /// Executes a systemd job for one of these services and for its companion.
+    pub(crate) async fn job(&self, operation: &str, unit: &str) {
+        let find = |unit: &str| SERVICES.iter().find(|service| service.unit == unit);
+        let Some(service) = find(unit) else { return };
+        let companion = service
+            .companion
+            .filter(|_| operation != "reload")
+            .and_then(find);
+        for service in [companion, Some(service)].into_iter().flatten() {
+            let is_running = self
+                .units
+                .get(service.unit)
+                .is_some_and(|unit| unit.pid.is_some());
+            match operation {
+                "reload" if is_running => self.units.signal(service.unit, service.reload),
+                "start" if is_running => {}
+                "stop" => self.stop(service).await,
+                _ => {
+                    self.stop(service).await;
+                    self.start(service);
+                }
+            }
+        }
+    }
+
+    /// Stops the service. As in systemd, the job lasts until the process has exited.
+    async fn stop(&self, service: &'static Service) {
         let running = self.lock().remove(service.unit);
         if let Some(stop) = running {
             stop.send_replace(true);
+            self.units.change(service.unit, |unit| {
+                (unit.active, unit.sub) = ("deactivating", "stop-sigterm");
+            });
             self.units.signal(service.unit, Signal::TERM);
+            if tokio::time::timeout(STOP_TIMEOUT, stop.closed())
+                .await
+                .is_err()
+            {
+                self.units.signal(service.unit, Signal::KILL);
+                stop.closed().await;
+            }
         }
-        self.units.change(service.unit, |unit| {
-            (unit.active, unit.sub, unit.pid) = ("inactive", "dead", None);
-        });
+        self.units.mark_stopped(service.unit);
     }
 
     fn start(&self, service: &'static Service) {
-        let (stop, stopped) = watch::channel(false);
+        let (stop, mut stopped) = watch::channel(false);
         self.lock().insert(service.unit, stop);
         let units = self.units.clone();
         units.mark_running(service.unit);
@@ -141,7 +161,7 @@ impl Services {
                 if let Err(error) = run_once(service, &units, &stopped).await {
                     println!("node: {}: {error:#}", service.unit);
                 }
-                tokio::time::sleep(RESTART_DELAY).await;
+                let _ = tokio::time::timeout(RESTART_DELAY, stopped.changed()).await;
             }
         });
     }
@@ -172,6 +192,7 @@ async fn run_once(
         units.change(service.unit, |unit| {
             (unit.active, unit.sub, unit.pid) = ("activating", "auto-restart", None);
             unit.restarts += 1;
+            unit.record_exit(ended);
         });
     }
     Ok(())

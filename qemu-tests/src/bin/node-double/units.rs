@@ -1,6 +1,9 @@
 //! The state of the mock systemd's units.
 
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +15,7 @@ pub(crate) const FIREWALL: &str = "machined-firewall.service";
 /// The image's units that the agent uses, and whether each is active at boot. Units that only apply
 /// config files do nothing here: the harness sets the addresses, and the host's kernel settings are
 /// never changed.
-const KNOWN: [(&str, bool); 25] = [
+const KNOWN: &[(&str, bool)] = &[
     (AGENT, true),
     (KUBELET, false),
     ("containerd.service", false),
@@ -32,6 +35,8 @@ const KNOWN: [(&str, bool); 25] = [
     ("machined-reset@check.service", false),
     ("machined-reset@start.service", false),
     ("machined-reset@stay.service", false),
+    ("machined-scan@processes.service", false),
+    ("machined-scan@usage.service", false),
     ("systemd-journald.service", true),
     ("systemd-modules-load.service", true),
     ("systemd-networkd.service", true),
@@ -46,7 +51,21 @@ pub(crate) struct Unit {
     pub(crate) sub: &'static str,
     pub(crate) result: &'static str,
     pub(crate) restarts: u32,
+    pub(crate) exit_status: i32,
+    /// Counts the unit's starts, and so identifies one run like systemd's invocation ID.
+    pub(crate) invocation: u32,
     pub(crate) pid: Option<Pid>,
+}
+
+impl Unit {
+    /// Sets the result and the exit status as systemd does when the main process exits.
+    pub(crate) fn record_exit(&mut self, status: ExitStatus) {
+        (self.result, self.exit_status) = match status.code() {
+            Some(0) => ("success", 0),
+            Some(code) => ("exit-code", code),
+            None => ("signal", status.signal().unwrap_or_default()),
+        };
+    }
 }
 
 /// How the node goes down.
@@ -59,6 +78,8 @@ pub(crate) enum ShutdownAction {
 #[derive(Clone)]
 pub(crate) struct Units {
     known: Arc<Mutex<BTreeMap<String, Unit>>>,
+    /// The last invocation of the kubelet that has listed its pods from an API server.
+    synced_kubelet: Arc<AtomicU32>,
     down: Arc<tokio::sync::watch::Sender<Option<ShutdownAction>>>,
 }
 
@@ -75,12 +96,15 @@ impl Units {
                 sub,
                 result: "success",
                 restarts: 0,
+                exit_status: 0,
+                invocation: 0,
                 pid: None,
             };
             (name.to_owned(), unit)
         };
         Self {
-            known: Arc::new(Mutex::new(KNOWN.into_iter().map(unit).collect())),
+            known: Arc::new(Mutex::new(KNOWN.iter().copied().map(unit).collect())),
+            synced_kubelet: Arc::default(),
             down: Arc::new(tokio::sync::watch::Sender::new(None)),
         }
     }
@@ -103,7 +127,30 @@ impl Units {
     pub(crate) fn mark_running(&self, name: &str) {
         self.change(name, |unit| {
             (unit.active, unit.sub, unit.result) = ("active", "running", "success");
+            unit.exit_status = 0;
+            unit.invocation += 1;
         });
+    }
+
+    /// Marks a unit as stopped on request. systemd then resets the restart count.
+    pub(crate) fn mark_stopped(&self, name: &str) {
+        self.change(name, |unit| {
+            (unit.active, unit.sub, unit.pid, unit.restarts) = ("inactive", "dead", None, 0);
+        });
+    }
+
+    /// Identifies the kubelet's current run. Returns `None` if the kubelet is not running.
+    pub(crate) fn kubelet_invocation(&self) -> Option<u32> {
+        let unit = self.get(KUBELET)?;
+        (unit.active == "active" && !self.is_shutting_down()).then_some(unit.invocation)
+    }
+
+    pub(crate) fn record_kubelet_listed_pods(&self, invocation: u32) {
+        self.synced_kubelet.store(invocation, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_kubelet_listed_pods(&self, invocation: u32) -> bool {
+        self.synced_kubelet.load(Ordering::Relaxed) == invocation
     }
 
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
