@@ -54,6 +54,7 @@ pub use encoding::decode_to_utf8;
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
 pub use minor_upgrade::minor_upgrade_problems;
+pub use pattern::glob_matches;
 pub use problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 pub use read::{
     MAX_CONFIG_SIZE, has_only_secrets, parse_and_validate, parse_secrets_file, parse_stored_config,
@@ -78,11 +79,12 @@ pub use signing_keys::{
 pub use types::{
     Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentImageSource, ComponentKind,
     ComponentSettings, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,
-    EMBEDDED_CONTAINER_IMAGE_NAME, Endpoint, EtcdBackupSettings, EtcdRunAs, FirewallSettings,
-    HardwareSettings, HashPolicy, HostVolume, Hostname, IngressRule, Interface, InterfaceSelector,
-    KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate, NetworkAddon, NetworkSettings,
-    OutgoingProxy, PathType, ProxyMode, RegistryMirror, RegistryTlsSettings, RevokedClient, Role,
-    Route, RoutingRule, RunningComponentVersions, S3BackupStore, SubjectAltName, SyslogSettings,
-    Taint, TaintEffect, Transport, VirtualIp, VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
+    EMBEDDED_CONTAINER_IMAGE_NAME, Endpoint, EtcdBackupSettings, EtcdRunAs, EthernetSettings,
+    FirewallSettings, HardwareSettings, HashPolicy, HostVolume, Hostname, IngressRule, Interface,
+    InterfaceSelector, KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate,
+    NetworkAddon, NetworkSettings, OutgoingProxy, PathType, ProxyMode, RegistryMirror,
+    RegistryTlsSettings, RevokedClient, Role, Route, RoutingRule, RunningComponentVersions,
+    S3BackupStore, SubjectAltName, SyslogSettings, Taint, TaintEffect, Transport, VirtualIp,
+    VirtualLink, WORKER_ROLE_LABEL, is_system_partition,
 };
 pub use warnings::{etcd_member_count_warning, warnings};

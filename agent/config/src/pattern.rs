@@ -1,7 +1,7 @@
 //! Glob matching with the wildcards `*` and `?`.
 
 /// Whether `name` matches a glob pattern. Uses backtracking, so both inputs must be short.
-pub(crate) fn glob_matches(pattern: &[u8], name: &[u8]) -> bool {
+pub fn glob_matches(pattern: &[u8], name: &[u8]) -> bool {
     match (pattern, name) {
         ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| glob_matches(rest, &name[at..])),
         ([b'?', rest @ ..], [_, name @ ..]) => glob_matches(rest, name),

@@ -1,5 +1,6 @@
 //! The machine's interfaces and routes, and checks of its connectivity.
 
+pub mod ethernet;
 pub mod interfaces;
 pub(crate) mod links;
 pub(crate) mod proxy;

@@ -24,6 +24,7 @@ pub mod drain;
 pub mod encryption;
 pub mod etcd_health;
 pub mod etcd_operation;
+pub mod ethernet;
 pub mod extensions;
 pub mod extra_settings;
 pub mod facts;

@@ -1,5 +1,7 @@
 //! Network interfaces, routes and the firewall.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -13,6 +15,9 @@ pub(crate) struct NetworkSection {
     /// The interfaces to configure. Defaults to the network of a NoCloud seed, or else to DHCP on every Ethernet interface.
     #[serde(default)]
     pub(crate) interfaces: Vec<InterfaceSection>,
+    /// NIC offloads and ring sizes. If several entries set the same value of an interface, the last entry wins. Defaults to the drivers' settings.
+    #[serde(default)]
+    pub(crate) ethernet: Vec<EthernetSection>,
     /// DNS server addresses. Defaults to the servers from DHCP.
     #[serde(default)]
     pub(crate) nameservers: Vec<String>,
@@ -78,6 +83,36 @@ pub(crate) struct InterfaceSection {
     pub(crate) routing_rules: Vec<RoutingRuleSection>,
     /// The MTU in bytes: 576 to 65535, and at least 1280 with IPv6. Defaults to the driver's MTU.
     pub(crate) mtu: Option<u32>,
+}
+
+/// Offloads and ring sizes. Select the NICs, which may be members of a bond, with exactly one of `name`, `hardwareAddress` and `driver`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[schemars(rename = "Ethernet")]
+pub(crate) struct EthernetSection {
+    /// The interface name. The wildcards `*` and `?` match only physical NICs.
+    pub(crate) name: Option<String>,
+    /// The NIC's permanent MAC address.
+    pub(crate) hardware_address: Option<String>,
+    /// The kernel driver, for example `e1000e`. Selects all physical NICs that use the driver.
+    pub(crate) driver: Option<String>,
+    /// Enables or disables offloads by their names in `ethtool -K`, for example `tso: false` or `tx-checksum-ip-generic: false`.
+    #[serde(default)]
+    pub(crate) offloads: BTreeMap<String, bool>,
+    /// The sizes of the NIC's ring buffers. Many drivers take the link down briefly to resize a ring.
+    #[serde(default)]
+    pub(crate) rings: RingsSection,
+}
+
+/// The sizes of a NIC's ring buffers, as in `ethtool -G`.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[schemars(rename = "Rings")]
+pub(crate) struct RingsSection {
+    /// The number of descriptors in the receive ring. Defaults to the driver's size.
+    pub(crate) rx: Option<u32>,
+    /// The number of descriptors in the transmit ring. Defaults to the driver's size.
+    pub(crate) tx: Option<u32>,
 }
 
 /// A static route.

@@ -16,6 +16,7 @@ mod duration;
 mod egress;
 mod embedded;
 mod etcd;
+mod ethernet;
 mod extensions;
 mod fields;
 mod firewall;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::{firewall, links};
+use super::{ethernet, firewall, links};
 use crate::document::{
     HostSection, InterfaceSection, NetworkSection, RouteSection, RoutingRuleSection,
 };
@@ -90,6 +90,7 @@ pub(super) fn validate(
     let nameservers = validate_ips(&section.nameservers, &at.key("nameservers"), report);
     NetworkSettings {
         interfaces,
+        ethernet: ethernet::validate(&section.ethernet, &at.key("ethernet"), report),
         nameservers,
         search_domains: section.search_domains,
         hosts,

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
-use super::{FirewallSettings, VirtualLink};
+use super::{EthernetSettings, FirewallSettings, VirtualLink};
 
 /// An address range such as `10.0.2.0/24`.
 pub type Cidr = IpNet;
@@ -22,6 +23,8 @@ pub fn is_link_local(ip: IpAddr) -> bool {
 pub struct NetworkSettings {
     /// The configured interfaces. If empty, every Ethernet interface uses DHCP.
     pub interfaces: Vec<Interface>,
+    /// The NIC offloads and ring sizes. A later entry overrides an earlier entry.
+    pub ethernet: Vec<EthernetSettings>,
     /// The DNS servers. If empty, the servers from DHCP are used.
     pub nameservers: Vec<IpAddr>,
     /// The DNS search domains.
@@ -88,7 +91,7 @@ pub struct Interface {
 
 /// Selects a network interface. Interface names can change between kernel versions, but MAC
 /// addresses do not.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum InterfaceSelector {
     /// Matches the kernel's interface name. May contain the wildcards `*` and `?`.
     Name(String),

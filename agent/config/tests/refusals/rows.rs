@@ -242,6 +242,17 @@ pub const ROWS: &[Row] = &[
         tests: &[CORPUS, FAULTS],
     },
     Row {
+        settings: &["machine.network.ethernet"],
+        component: "the NIC's driver",
+        immediately: "only that offload or ring size is not applied, and the condition `kernel-refused` reports the reason",
+        after_boot: SAME,
+        when_removed: REVERTED,
+        tests: &[(
+            "agent/node/src/network/ethernet/real.rs",
+            "refusals_are_reported_and_the_other_settings_are_applied",
+        )],
+    },
+    Row {
         settings: &[
             "machine.network.nameservers",
             "machine.network.searchDomains",

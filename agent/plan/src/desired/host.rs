@@ -3,6 +3,7 @@
 use machine_config::MachineConfig;
 
 use super::DesiredUnit;
+use crate::ethernet::ETHERNET_UNIT;
 use crate::extensions::{DEFAULT_SET_FILE, EXTENSIONS_UNIT};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
@@ -11,11 +12,12 @@ use crate::render;
 // Each systemd unit with the path prefix of the files that it reads. The network comes first, so
 // that the machine stays reachable for a corrected config even if a later unit fails. Extensions
 // come next, because they may bring the modules, rules and drivers that the later units need.
-const UNIT_CONFIG_PATHS: [(&str, &str); 14] = [
+const UNIT_CONFIG_PATHS: [(&str, &str); 15] = [
     ("systemd-networkd.service", "/etc/systemd/network/"),
     (EXTENSIONS_UNIT, "/etc/machined-extensions/"),
     ("systemd-modules-load.service", "/etc/modules-load.d/"),
     ("systemd-sysctl.service", "/etc/sysctl.d/"),
+    (ETHERNET_UNIT, "/etc/machined-ethernet/"),
     ("systemd-resolved.service", "/etc/systemd/resolved.conf.d/"),
     (
         "systemd-timesyncd.service",

@@ -1,5 +1,5 @@
-//! Renders the hardware settings: udev rules, the watchdog, swap, the iSCSI initiator name and
-//! kernel arguments.
+//! Renders the hardware settings: udev rules, the watchdog, swap, NIC offloads and ring sizes, the
+//! iSCSI initiator name and kernel arguments.
 
 use machine_config::MachineConfig;
 
@@ -15,6 +15,9 @@ pub const ISCSI_INITIATOR_FILE: &str = "/etc/iscsi/initiatorname.iscsi";
 
 /// The file that holds the size of the swap space for pods, in bytes.
 pub const SWAP_SIZE_FILE: &str = "/etc/machined-swap/bytes";
+
+/// The file with the NIC offloads and ring sizes. A udev rule in the image also has this path.
+pub const ETHERNET_SETTINGS_FILE: &str = "/etc/machined-ethernet/settings.json";
 
 /// The file with the extra arguments that the boot loader appends to the kernel command line.
 pub const KERNEL_CMDLINE_FILE: &str = "/etc/kernel/cmdline";
@@ -32,7 +35,7 @@ pub fn kernel_cmdline_file(
         .then(|| RenderedFile::world_readable(KERNEL_CMDLINE_FILE, text))
 }
 
-/// Renders the files for the udev rules, watchdog, swap and iSCSI settings that the config
+/// Renders the files for the udev rules, watchdog, swap, NIC and iSCSI settings that the config
 /// contains.
 pub(super) fn hardware_files(config: &MachineConfig) -> Vec<RenderedFile> {
     let hardware = config.hardware();
@@ -49,6 +52,15 @@ pub(super) fn hardware_files(config: &MachineConfig) -> Vec<RenderedFile> {
         files.push(RenderedFile::world_readable(
             SWAP_SIZE_FILE,
             format!("{bytes}\n"),
+        ));
+    }
+    let ethernet = &config.network().ethernet;
+    if !ethernet.is_empty()
+        && let Ok(text) = serde_json::to_string_pretty(ethernet)
+    {
+        files.push(RenderedFile::world_readable(
+            ETHERNET_SETTINGS_FILE,
+            text + "\n",
         ));
     }
     if let Some(name) = &hardware.iscsi_initiator {

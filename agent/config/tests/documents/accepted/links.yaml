@@ -38,6 +38,13 @@ machine:
       - {name: eno5, addresses: [10.8.0.15/24]}
       - name: tenant
         vrf: {table: 200, interfaces: [eno5]}
+    ethernet:
+      - driver: e1000e
+        offloads: {tso: false, rx-gro: false}
+      - hardwareAddress: "52:54:00:12:34:57"
+        rings: {rx: 4096, tx: 1024}
+      - name: bond0
+        offloads: {tx-checksum-ip-generic: false}
     searchDomains: [demo.example]
     hosts:
       - {ip: 10.7.0.1, names: [nas, nas.demo.example]}
