@@ -9,6 +9,7 @@ mod components;
 mod documents;
 mod encryption;
 mod environment;
+mod ethernet;
 mod expression;
 mod extensions;
 mod features;

@@ -644,3 +644,16 @@ fn talos_extensions_and_their_modules_become_extensions_where_there_is_an_equiva
         ],
     );
 }
+
+#[test]
+fn ethernet_config_becomes_offloads_and_rings_of_the_aliased_nic() {
+    let alias = "name: uplink\nselector: {match: 'link.driver == \"e1000e\"'}";
+    let ethernet = "name: uplink\nfeatures: {tx-tcp-segmentation: false}\nrings: {rx: 4096}\nchannels: {rx: 4}";
+    let documents = document("EthernetConfig", ethernet) + &document("LinkAliasConfig", alias);
+    assert_imports(
+        &[&control_plane_with(&documents)],
+        &["driver: e1000e", "tx-tcp-segmentation: false", "rx: 4096"],
+        &["interfaces:", "uplink"],
+        &["channels"],
+    );
+}

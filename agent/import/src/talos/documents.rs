@@ -11,7 +11,7 @@ use super::links::InterfaceDrafts;
 use super::patches::UnmatchedDeletion;
 use super::unsupported::skip_unsupported_document;
 use super::{cluster, components, encryption, environment, install, kubelet, kubernetes, machine};
-use super::{network_documents, registries, rules, storage, system};
+use super::{ethernet, network_documents, registries, rules, storage, system};
 
 /// Settings that are collected from several documents and imported together at the end.
 #[derive(Default)]
@@ -38,13 +38,14 @@ const EARLY_IMPORTERS: [(&str, DocumentImporter); 2] = [
 ];
 
 /// The importer for each remaining document kind that has an equivalent in a `MachineConfig`.
-const IMPORTERS: [(&str, DocumentImporter); 44] = [
+const IMPORTERS: [(&str, DocumentImporter); 45] = [
     (
         "HostnameConfig",
         network_documents::import_hostname_document,
     ),
     ("LinkAliasConfig", network_documents::import_link_alias),
     ("LinkConfig", network_documents::import_link),
+    ("EthernetConfig", ethernet::import_ethernet),
     ("BondConfig", network_documents::import_bond),
     ("BridgeConfig", network_documents::import_bridge),
     ("VLANConfig", network_documents::import_vlan),

@@ -211,6 +211,11 @@ impl InterfaceDrafts {
         self.aliases.push((name, selection));
     }
 
+    /// Returns the selector for an interface name or a registered alias.
+    pub(super) fn selection_for(&self, name: &str) -> NicSelection {
+        resolve_alias(&self.aliases, name).unwrap_or_else(|| Ok(("name", name.to_owned())))
+    }
+
     /// Registers a policy routing rule.
     pub(super) fn add_routing_rule(&mut self, rule: PendingRoutingRule) {
         self.rules.push(rule);
@@ -323,25 +328,7 @@ impl InterfaceDrafts {
     /// Replaces NIC aliases with the selectors that they stand for.
     fn resolve_aliases(&mut self) {
         let aliases = std::mem::take(&mut self.aliases);
-        let find = |name: &Value| {
-            let name = name.as_str()?;
-            let alias = aliases.iter().find(|(alias, _)| alias == name);
-            let counted = || {
-                aliases
-                    .iter()
-                    .find(|(alias, _)| matches_numbered_alias(alias, name))
-            };
-            let selection = alias.map(|(_, selection)| selection.clone());
-            selection.or_else(|| {
-                let (alias, _) = counted()?;
-                let error = ValueError::new(format!(
-                    "the interface cannot be imported: it uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
-                ));
-                Some(Err(error.with_hint(
-                    "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
-                )))
-            })
-        };
+        let find = |name: &Value| resolve_alias(&aliases, name.as_str()?);
         for link in &mut self.links {
             let unsupported = self
                 .unsupported_aliases
@@ -436,6 +423,26 @@ impl InterfaceDrafts {
             !member
         });
     }
+}
+
+/// Returns the selector that the alias `name` stands for, or `None` if `name` is not an alias.
+fn resolve_alias(aliases: &[(String, NicSelection)], name: &str) -> Option<NicSelection> {
+    let alias = aliases.iter().find(|(alias, _)| alias == name);
+    let counted = || {
+        aliases
+            .iter()
+            .find(|(alias, _)| matches_numbered_alias(alias, name))
+    };
+    let selection = alias.map(|(_, selection)| selection.clone());
+    selection.or_else(|| {
+                let (alias, _) = counted()?;
+                let error = ValueError::new(format!(
+                    "the interface cannot be imported: it uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
+                ));
+                Some(Err(error.with_hint(
+                    "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
+                )))
+            })
 }
 
 /// Whether `name` is an instance of a numbered alias such as `net%d`.

@@ -23,7 +23,7 @@ pub(super) fn import_hostname_document(
 }
 
 /// Takes the document's `name`, and returns its text together with the input value.
-fn take_name_with_origin(
+pub(super) fn take_name_with_origin(
     section: &mut InputSection,
     state: &mut ImportState,
 ) -> Option<(String, InputValue)> {

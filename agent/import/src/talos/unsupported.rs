@@ -10,7 +10,7 @@ const CREATE_FROM_POD_HINT: &str = "create the virtual network interface from a 
 const KUBELET_SETTING_MESSAGE: &str = "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
 
 /// The unsupported documents, as (kinds, reason, alternative).
-const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 34] = [
+const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 33] = [
     (
         &["BGPInstanceConfig"],
         "machines do not support BGP",
@@ -87,11 +87,6 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 34] = [
         &["EventSinkConfig"],
         "events are not pushed to a sink; clients read them from the machine API",
         "use machinectl events",
-    ),
-    (
-        &["EthernetConfig"],
-        "Ethernet settings cannot be configured: NICs keep their driver's defaults",
-        "run ethtool from a privileged pod",
     ),
     (
         &["PCIDriverRebindConfig"],
