@@ -2,9 +2,11 @@
 //! break its pods.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde_json::{Map, Value};
 
+use super::duration;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
@@ -68,6 +70,7 @@ pub(super) fn validate_extra_config_values(
     errors.extend(quantity_errors(config));
     errors.extend(cpu_reservation_error(config, reserved_by_flags));
     errors.extend(image_gc_threshold_error(config));
+    errors.extend(image_gc_age_error(config));
     errors.extend(pod_errors(config));
     for (field, entry, error) in errors {
         let at = at.key(field);
@@ -259,6 +262,19 @@ fn image_gc_threshold_error(config: &Map<String, Value>) -> Option<KubeletFieldE
         );
         let hint = "the defaults are 80 for the low threshold and 85 for the high threshold of image garbage collection";
         (field, None, error.with_hint(hint))
+    })
+}
+
+fn image_gc_age_error(config: &Map<String, Value>) -> Option<KubeletFieldError> {
+    const MAXIMUM: &str = "imageMaximumGCAge";
+    const DEFAULT_MINIMUM: Duration = Duration::from_secs(120);
+    // kubelet treats an age of zero as unset.
+    let age =
+        |field: &str| duration::parse(config.get(field)?.as_str()?).filter(|age| !age.is_zero());
+    (age(MAXIMUM)? <= age("imageMinimumGCAge").unwrap_or(DEFAULT_MINIMUM)).then(|| {
+        let error = ValueError::new("must be greater than imageMinimumGCAge, which defaults to 2m");
+        let hint = "use a longer duration, or 0s to keep unused images regardless of their age";
+        (MAXIMUM, None, error.with_hint(hint))
     })
 }
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::{ClusterSecrets, ContainerdSettings, MachineConfig, RegistryMirror};
+use machine_config::{
+    ClusterSecrets, ContainerdSettings, EMBEDDED_CONTAINER_IMAGE_NAME, MachineConfig,
+    RegistryMirror,
+};
 use serde_json::{Map, Value, json};
 use toml::Table;
 
@@ -108,6 +111,13 @@ fn cni_bin_dirs(config: &MachineConfig) -> [&'static str; 2] {
 /// shim depends on it.
 fn main_config(settings: &ContainerdSettings, bin_dirs: [&str; 2]) -> String {
     let sandbox_image = quote(&settings.sandbox_image);
+    // kubelet never deletes a pinned image. The embedded image cannot be pulled again, so it stays
+    // pinned if another image is the sandbox image.
+    let embedded_pin = if settings.sandbox_image == EMBEDDED_CONTAINER_IMAGE_NAME {
+        String::new()
+    } else {
+        format!("\nembedded = {}", quote(EMBEDDED_CONTAINER_IMAGE_NAME))
+    };
     let bin_dirs = bin_dirs.map(quote).join(", ");
     let disable_apparmor = !settings.app_armor;
     format!(
@@ -121,7 +131,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 snapshotter = "overlayfs"
 
 [plugins."io.containerd.cri.v1.images".pinned_images]
-sandbox = {sandbox_image}
+sandbox = {sandbox_image}{embedded_pin}
 
 [plugins."io.containerd.cri.v1.images".registry]
 config_path = "{REGISTRY_HOSTS_DIR}"
@@ -254,6 +264,8 @@ mod tests {
         };
         let parsed: toml::Table = main_config(&settings, CNI_DIRS).parse().unwrap();
         let images = &parsed["plugins"]["io.containerd.cri.v1.images"];
+        let embedded = &images["pinned_images"]["embedded"];
+        assert_eq!(embedded.as_str(), Some(EMBEDDED_CONTAINER_IMAGE_NAME));
         let sandbox = &images["pinned_images"]["sandbox"];
         assert_eq!(sandbox.as_str(), Some("odd\"name\\:1"));
         let runtime = &parsed["plugins"]["io.containerd.cri.v1.runtime"];

@@ -105,6 +105,9 @@ pub const KUBELET_POD_INFRA_IMAGE: MinorVersionRange = until(35);
 pub const KUBELET_GRACEFUL_SHUTDOWN: MinorVersionRange = since(21);
 /// kubelet's config has the `failCgroupV1` field.
 pub const KUBELET_FAIL_CGROUP_V1: MinorVersionRange = since(31);
+/// kubelet always accepts `imageMaximumGCAge`. Earlier versions exit if the field's feature gate is
+/// disabled.
+pub const KUBELET_IMAGE_MAXIMUM_AGE: MinorVersionRange = since(35);
 /// kubelet's `node-ip` flag accepts one address of each IP family.
 pub const KUBELET_DUAL_STACK_NODE_IP: MinorVersionRange = since(21);
 /// A control plane's kubelet connects to the local API server instead of the cluster endpoint.

@@ -8,6 +8,7 @@ use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, parse_go_
 use serde_json::{Map, Value, json};
 
 use super::args::ArgsBuilder;
+use super::image_gc::default_maximum_image_age;
 use super::marks::{kubelet_may_set_label, registration_taints};
 use super::static_pods::{CIPHER_SUITES, FLEXVOLUME_DIR, is_dual_stack};
 use super::{PKI_DIR, STATIC_POD_DIR, egress, gates, join, to_yaml};
@@ -51,6 +52,11 @@ pub fn kubelet_files(
         // Swap is still active although the config disables it. Pods get no swap either way, and a
         // kubelet that refuses to start would be worse.
         configuration["failSwapOn"] = false.into();
+    }
+    if gates::KUBELET_IMAGE_MAXIMUM_AGE.applies_to(version)
+        && let Some(age) = default_maximum_image_age(config.kubelet())
+    {
+        configuration["imageMaximumGCAge"] = age.into();
     }
     let extra_config = &config.kubelet().extra_config;
     let total_grace = extra_config

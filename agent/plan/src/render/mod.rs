@@ -18,6 +18,7 @@ pub mod gates;
 mod haproxy;
 mod hardware;
 mod host;
+mod image_gc;
 mod images;
 mod keepalived;
 mod kubeconfig;
@@ -55,10 +56,11 @@ pub use etcd::{
 };
 pub use firewall::{MACHINE_API_PORT, firewall_rules, nft_set_name_for_draining_vips};
 pub use haproxy::{LOAD_BALANCER_PORT, haproxy_files, kube_api_url_for_node};
-pub(crate) use hardware::{ISCSI_INITIATOR_FILE, UDEV_RULES_FILE};
 pub use hardware::{
-    KERNEL_CMDLINE_FILE, SWAP_SIZE_FILE, WATCHDOG_DROP_IN_FILE, kernel_cmdline_file,
+    ETHERNET_SETTINGS_FILE, KERNEL_CMDLINE_FILE, SWAP_SIZE_FILE, WATCHDOG_DROP_IN_FILE,
+    kernel_cmdline_file,
 };
+pub(crate) use hardware::{ISCSI_INITIATOR_FILE, UDEV_RULES_FILE};
 pub use host::host_files;
 pub(crate) use host::host_files_with_network;
 pub(crate) use host::{MODULE_PARAMETERS_FILE, kernel_modules_to_load, sysctl_names};

@@ -50,6 +50,11 @@ pub(crate) const SINCE_1_35: &[Difference] = &[
         ],
     },
     Difference {
+        reason: "unused images are deleted before they fill the state partition, which also holds logs and pod volumes",
+        files: &["kubelet"],
+        fields: &[("imageMaximumGCAge", "", "336h")],
+    },
+    Difference {
         reason: CGROUPS,
         files: &["kubelet"],
         fields: &[("failCgroupV1", "", "true")],

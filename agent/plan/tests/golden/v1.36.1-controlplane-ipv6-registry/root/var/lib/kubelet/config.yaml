@@ -30,3 +30,4 @@ shutdownGracePeriod: "30s"
 shutdownGracePeriodCriticalPods: "10s"
 resolvConf: /run/systemd/resolve/resolv.conf
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
+imageMaximumGCAge: "336h"
