@@ -21,7 +21,7 @@ use futures_util::stream::{BoxStream, FuturesUnordered};
 use machine_plan::desired::DesiredState;
 use machine_plan::observed::Probe;
 use machine_plan::render::ETCD_CLIENT_PORT;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 pub use error::EtcdError;
@@ -137,9 +137,18 @@ pub async fn fetch_metrics() -> Result<String, EtcdError> {
 /// Sends a GET request to the first address that accepts a connection. Returns up to `max_bytes` of
 /// the response, including its headers.
 async fn http_get(addresses: &[SocketAddr], path: &str, max_bytes: u64) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(addresses).await?;
+    http_get_over(TcpStream::connect(addresses).await?, path, max_bytes).await
+}
+
+/// Like [`http_get`], over an open connection.
+async fn http_get_over(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    path: &str,
+    max_bytes: u64,
+) -> std::io::Result<String> {
     let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut response = Vec::new();
     stream.take(max_bytes).read_to_end(&mut response).await?;
     Ok(String::from_utf8_lossy(&response).into_owned())

@@ -1,5 +1,7 @@
 //! Diagnoses the etcd cluster: lists every problem, each with a suggested next step.
 
+pub mod disks;
+
 use serde::Serialize;
 
 use crate::maintenance_lock::ObservedLock;

@@ -14,6 +14,7 @@ use machine_node::provision::reset::node::NodeSummary;
 use machine_node::upgrade::release::{self, InstalledVersions};
 use machine_node::{DrainPreview, NodeError};
 use machine_plan::etcd_health::ObservedEtcdCluster;
+use machine_plan::etcd_health::disks::DiskMeasurement;
 use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
 use machine_plan::membership::{EtcdMember, MemberId};
 use machine_plan::minor_versions::VersionedComponent;
@@ -75,6 +76,8 @@ pub trait EtcdMemberControl: Send + Sync {
     fn replace_leader(&self, member: EtcdMember) -> BoxFuture<'_, anyhow::Result<Option<String>>>;
     /// Returns the status that each etcd member reports. This works without a quorum.
     fn observe_etcd(&self) -> BoxFuture<'_, anyhow::Result<ObservedEtcdCluster>>;
+    /// Measures the members' fsync latency, which takes a few seconds.
+    fn measure_etcd_disks(&self, members: Vec<EtcdMember>) -> BoxFuture<'_, Vec<DiskMeasurement>>;
     /// Disarms an etcd alarm without checking whether its cause is resolved.
     fn disarm_alarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, anyhow::Result<()>>;
     /// Compacts etcd's history up to the current revision, and returns that revision.

@@ -6,6 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::etcd::cluster::{self, EtcdClient};
 use machine_plan::etcd_health::ObservedEtcdCluster;
+use machine_plan::etcd_health::disks::DiskMeasurement;
 use machine_plan::membership::{EtcdMember, MemberId};
 
 use super::RealNodeControl;
@@ -58,6 +59,10 @@ impl EtcdMemberControl for RealNodeControl {
 
     fn observe_etcd(&self) -> BoxFuture<'_, anyhow::Result<ObservedEtcdCluster>> {
         self.observe_etcd().boxed()
+    }
+
+    fn measure_etcd_disks(&self, members: Vec<EtcdMember>) -> BoxFuture<'_, Vec<DiskMeasurement>> {
+        async move { EtcdClient::default().measure_disks(&members).await }.boxed()
     }
 
     fn disarm_alarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, anyhow::Result<()>> {

@@ -5,6 +5,7 @@
 mod backup;
 mod change;
 mod connection;
+mod disk_latency;
 mod leader;
 mod maintenance;
 mod maintenance_lock;

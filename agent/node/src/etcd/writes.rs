@@ -25,9 +25,9 @@ const MIN_WINDOW: Duration = Duration::from_secs(60);
 
 /// The number of slow fsyncs and of all fsyncs since etcd started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct FsyncCounts {
-    slow: u64,
-    all: u64,
+pub(super) struct FsyncCounts {
+    pub(super) slow: u64,
+    pub(super) all: u64,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl WriteLatencyMonitor {
     pub async fn detect_slow_fsyncs(&self) -> Option<SlowWalSyncStats> {
         if self.is_due() {
             let text = super::fetch_metrics().await.unwrap_or_default();
-            self.record_sample(parse_fsync_counts(&text));
+            self.record_sample(parse_fsync_counts(&text, SLOW_BUCKET));
         }
         self.history().reported.clone()
     }
@@ -82,18 +82,29 @@ impl WriteLatencyMonitor {
     }
 }
 
-fn parse_fsync_counts(metrics: &str) -> Option<FsyncCounts> {
-    let value = |name: String| {
-        let mut lines = metrics.lines();
-        let value = lines.find_map(|line| line.strip_prefix(&name))?;
-        value.trim().parse::<u64>().ok()
-    };
-    let all = value(format!("{FSYNC_METRIC}_count "))?;
-    let quick = value(format!("{FSYNC_METRIC}_bucket{{le=\"{SLOW_BUCKET}\"}} "))?;
+/// Counts all fsyncs, and the fsyncs above the histogram bucket `slow_bucket`.
+pub(super) fn parse_fsync_counts(metrics: &str, slow_bucket: &str) -> Option<FsyncCounts> {
+    #[allow(clippy::cast_possible_truncation, reason = "counts are whole numbers")]
+    let count = |series: &str| parse_fsync_series(metrics, series).map(|count| count as u64);
+    let all = count("count")?;
+    let quick = count(&format!("bucket{{le=\"{slow_bucket}\"}}"))?;
     Some(FsyncCounts {
         slow: all.checked_sub(quick)?,
         all,
     })
+}
+
+pub(super) fn parse_total_fsync_time(metrics: &str) -> Option<Duration> {
+    Duration::try_from_secs_f64(parse_fsync_series(metrics, "sum")?).ok()
+}
+
+/// etcd prints counts as floating-point numbers too, for example `1.2e+06`.
+fn parse_fsync_series(metrics: &str, series: &str) -> Option<f64> {
+    let prefix = format!("{FSYNC_METRIC}_{series} ");
+    let value = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(&prefix))?;
+    value.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -110,13 +121,13 @@ mod tests {
                     etcd_disk_wal_fsync_duration_seconds_sum 81.5\n\
                     etcd_disk_wal_fsync_duration_seconds_count 1000\n";
         assert_eq!(
-            parse_fsync_counts(text),
+            parse_fsync_counts(text, SLOW_BUCKET),
             Some(FsyncCounts {
                 slow: 50,
                 all: 1000
             })
         );
-        assert_eq!(parse_fsync_counts(""), None);
+        assert_eq!(parse_fsync_counts("", SLOW_BUCKET), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,9 +15,20 @@ use crate::session::Session;
 
 const MIB: u64 = 1 << 20;
 
-async fn fetch_status(session: &Session, verb: &str) -> Result<EtcdStatusResponse, Failure> {
-    let call =
-        async |mut machine: super::MachineClient| machine.etcd_status(EtcdStatusRequest {}).await;
+async fn fetch_status(
+    session: &Session,
+    verb: &str,
+    measure_disks: bool,
+) -> Result<EtcdStatusResponse, Failure> {
+    let call = async move |mut machine: super::MachineClient| {
+        let mut request = tonic::Request::new(EtcdStatusRequest {});
+        if measure_disks {
+            request
+                .metadata_mut()
+                .insert(machined_proto::MEASURE_DISKS_KEY, 1_u16.into());
+        }
+        machine.etcd_status(request).await
+    };
     // A machine that has lost its disk reports no members, so try another machine.
     let has_members = |response: &EtcdStatusResponse| !response.members.is_empty();
     Ok(call_any_member(session, verb, call, has_members).await?.1)
@@ -27,7 +38,7 @@ pub(super) async fn print_member_status(
     session: &Session,
     output: OutputArgs,
 ) -> Result<(), Failure> {
-    let response = fetch_status(session, "etcd status").await?;
+    let response = fetch_status(session, "etcd status", false).await?;
     output::print_result(output.format, &status_to_json(&response), || {
         let header = [
             "NAME", "VERSION", "DB", "IN USE", "VOTER", "LEADER", "TERM", "INDEX", "APPLIED",
@@ -95,7 +106,7 @@ pub(super) async fn check_and_print_health(
     session: &Session,
     output: OutputArgs,
 ) -> Result<(), Failure> {
-    let response = fetch_status(session, "etcd health").await?;
+    let response = fetch_status(session, "etcd health", true).await?;
     let findings = response.findings.iter();
     let value = json!({
         "healthy": response.findings.is_empty(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use machine_plan::etcd_health::disks::{DiskAssessment, assess_disks};
 use machine_plan::etcd_health::{
     CLUSTER_WIDE_ALARM_MEMBER_ID, DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ObservedEtcdCluster,
     ObservedMember,
@@ -27,21 +28,30 @@ const ALL_MEMBERS_LABEL: &str = "(all members)";
 /// Returns the status that each etcd member reports, and all problems found.
 pub(in crate::api) async fn etcd_status(
     control: &dyn NodeControl,
+    measure_disks: bool,
 ) -> Result<v1::EtcdStatusResponse, Status> {
     let etcd = control
         .observe_etcd()
         .await
         .map_err(|e| Status::failed_precondition(e.to_string()))?;
+    let disks = if measure_disks && etcd.read.seen().is_some() {
+        let responding = etcd.members.iter().filter(|m| m.told.seen().is_some());
+        let members = responding.map(|m| m.member.clone()).collect();
+        assess_disks(&control.measure_etcd_disks(members).await)
+    } else {
+        DiskAssessment::default()
+    };
     let findings = etcd
         .find_problems()
         .into_iter()
+        .chain(disks.problems)
         .map(|finding| v1::EtcdFinding {
             cause: finding.cause,
             next_step: finding.next,
         });
     Ok(v1::EtcdStatusResponse {
         findings: findings.collect(),
-        advice: etcd.informational_notes(),
+        advice: [disks.advice, etcd.informational_notes()].concat(),
         unread: match &etcd.read {
             Probe::Unreadable(why) => why.clone(),
             _ => String::new(),

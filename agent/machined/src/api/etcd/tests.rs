@@ -145,6 +145,29 @@ async fn defrag_is_allowed_during_a_nospace_alarm_but_not_a_corrupt_alarm() {
 }
 
 #[tokio::test]
+async fn disks_are_measured_on_request_and_a_single_slow_member_is_only_advice() {
+    let server = start_api().await;
+    let mut client = admin(&server).await;
+    for (members, measure_disks, expected) in
+        [(3, false, (0, 0)), (3, true, (1, 0)), (1, true, (0, 1))]
+    {
+        let etcd = observed_etcd(&vec![Some(10); members], true);
+        *server.control.observed_etcd.lock().unwrap() = Some(etcd);
+        let mut request = tonic::Request::new(v1::EtcdStatusRequest {});
+        if measure_disks {
+            request
+                .metadata_mut()
+                .insert(machined_proto::MEASURE_DISKS_KEY, 1_u16.into());
+        }
+        let status = client.etcd_status(request).await.unwrap().into_inner();
+        let is_slow = |text: &&String| text.contains("cp1 has a slow disk");
+        let findings = status.findings.iter().map(|f| &f.cause).filter(is_slow);
+        let advice = status.advice.iter().filter(is_slow);
+        assert_eq!((findings.count(), advice.count()), expected, "{status:?}");
+    }
+}
+
+#[tokio::test]
 async fn disarming_needs_force_for_a_corrupt_alarm_or_for_nospace_while_still_over_quota() {
     let server = start_api().await;
     let mut client = admin(&server).await;

@@ -15,6 +15,7 @@ use machine_plan::render::ETCD_CLIENT_PORT;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tonic::transport::Endpoint;
 
 use super::EtcdClient;
@@ -28,15 +29,7 @@ impl EtcdClient {
     /// Opens a new connection to the member at `ip`. Error messages start with the address.
     pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, EtcdError> {
         let connected = async {
-            let tls = self.tls_config()?;
-            let stream = async {
-                let tcp = TcpStream::connect(SocketAddr::new(ip, ETCD_CLIENT_PORT)).await?;
-                tcp.set_nodelay(true)?;
-                TlsConnector::from(tls)
-                    .connect(ServerName::from(ip), tcp)
-                    .await
-            };
-            let stream = stream.await?;
+            let stream = self.connect_tls(ip, b"h2").await?;
             let once = Mutex::new(Some(TokioIo::new(stream)));
             let connector = tower::service_fn(move |_: http::Uri| {
                 let stream = once.lock().ok().and_then(|mut once| once.take());
@@ -57,6 +50,18 @@ impl EtcdClient {
             })
         });
         result.map_err(|e| EtcdError::at_member(ip, e))
+    }
+
+    /// Connects to a member's client port with the ALPN protocol `protocol`, without a timeout.
+    pub(super) async fn connect_tls(
+        &self,
+        ip: IpAddr,
+        protocol: &[u8],
+    ) -> Result<TlsStream<TcpStream>, EtcdError> {
+        let connector = TlsConnector::from(self.tls_config(protocol)?);
+        let tcp = TcpStream::connect(SocketAddr::new(ip, ETCD_CLIENT_PORT)).await?;
+        tcp.set_nodelay(true)?;
+        Ok(connector.connect(ServerName::from(ip), tcp).await?)
     }
 
     /// Whether a voter at one of these addresses completes a linearizable read, which requires
@@ -98,7 +103,7 @@ impl EtcdClient {
         exists("ca.crt") && own.iter().all(|name| exists(name))
     }
 
-    fn tls_config(&self) -> Result<Arc<rustls::ClientConfig>, EtcdError> {
+    fn tls_config(&self, protocol: &[u8]) -> Result<Arc<rustls::ClientConfig>, EtcdError> {
         let read = |name: &str| {
             let path = self.pki.join(name);
             std::fs::read_to_string(&path)
@@ -109,7 +114,7 @@ impl EtcdClient {
             key: Secret::new(read(&format!("{}.key", self.cert_name))?),
         };
         let mut config = client_tls_config(&read("ca.crt")?, Some(&identity))?;
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.alpn_protocols = vec![protocol.to_vec()];
         Ok(Arc::new(config))
     }
 }

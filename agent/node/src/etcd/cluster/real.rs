@@ -91,6 +91,27 @@ async fn three_members_join_despite_kills_and_a_wiped_member_rejoins() {
 }
 
 #[tokio::test]
+async fn disk_latency_is_measured_on_every_member_of_an_idle_cluster() {
+    let mut machines = Machines::new();
+    let first = std::sync::Arc::clone(&machines.machines[0]);
+    first.ledger.request_bootstrap("test").unwrap();
+    machines.until_three_voters().await;
+    for agent in &machines.agents {
+        agent.abort();
+    }
+    let members = first.cluster.members(&[first.address()].into()).await;
+    let measurements = first.cluster.measure_disks(members.seen().unwrap()).await;
+    assert_eq!(measurements.len(), 3);
+    for (name, sample) in measurements {
+        let sample = sample.unwrap();
+        assert!(
+            sample.count >= 3 && !sample.total_time.is_zero(),
+            "{name}: {sample:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn bootstrap_finishes_if_etcd_was_killed_before_its_first_log_entry() {
     let mut machines = Machines::new();
     let first = std::sync::Arc::clone(&machines.machines[0]);
