@@ -22,3 +22,7 @@ pub const DOCUMENT_LIMIT: usize = 1 << 20;
 /// The TCP port of the machine API, which users must open in their firewalls. It is not a
 /// registered port.
 pub const PORT: u16 = 50_000;
+
+/// The gRPC metadata key that makes `EtcdStatus` measure the members' disks. It is not a request field,
+/// because a new field would break the Rust programs that write `EtcdStatusRequest {}`.
+pub const MEASURE_DISKS_KEY: &str = "measure-disks";

@@ -16,7 +16,17 @@ fn committed_code_matches_the_protobuf_files() {
     let descriptors = protox::compile(["machine/v1/machine.proto"], [root.join("proto")])
         .expect("compile the protobuf files");
     let out = tempfile::tempdir().expect("make a temporary folder");
-    tonic_prost_build::configure()
+    // `machinectl host -o json` prints the messages of the host service as they are.
+    let messages = descriptors.file[0]
+        .message_type
+        .iter()
+        .map(|message| message.name());
+    let printed = messages.filter(|name| name.contains("Host") && !name.ends_with("Request"));
+    let builder = printed.fold(tonic_prost_build::configure(), |builder, name| {
+        let serialize = r#"#[derive(serde::Serialize)] #[serde(rename_all = "camelCase")]"#;
+        builder.message_attribute(format!(".machine.v1.{name}"), serialize)
+    });
+    builder
         .out_dir(out.path())
         .file_descriptor_set_path(out.path().join("descriptors.bin"))
         .compile_fds(descriptors.clone())
