@@ -2,9 +2,11 @@
 //! with the privileges that its job needs.
 
 use anyhow::{Context, bail};
+use machine_node::diagnostics::scan::{self, ScanKind};
 use machine_node::etcd::backup;
 use machine_node::host::hardware_watchdog;
 use machine_node::kube::kubelet_state;
+use machine_node::network::ethernet;
 use machine_node::provision::reset::ResetStep;
 use machine_node::provision::{conversion, encrypted_boot, mirror_boot, reset};
 use machine_node::storage::{encryption, mirror, swap, volumes};
@@ -25,6 +27,8 @@ pub enum Command {
     /// Formats and mounts data disks.
     Volumes,
     Swap,
+    /// Applies NIC offloads and ring sizes.
+    Ethernet,
     /// Writes a boot entry with the config's kernel arguments.
     KernelArguments,
     /// Merges and activates this boot's extensions.
@@ -45,6 +49,8 @@ pub enum Command {
     MirrorStart,
     /// Watches a mirror's arrays, and rebuilds them onto a replacement disk.
     MirrorMonitor,
+    /// Lists the processes or measures the disk usage, for the host service.
+    Scan(ScanKind),
     EtcdBackup,
     /// Uploads etcd backups to S3.
     EtcdSend,
@@ -62,6 +68,7 @@ impl Command {
             ["kubelet-state"] => Self::KubeletState,
             ["volumes"] => Self::Volumes,
             ["swap"] => Self::Swap,
+            ["ethernet"] => Self::Ethernet,
             ["kernel-arguments"] => Self::KernelArguments,
             ["extensions"] => Self::Extensions,
             ["trial"] => Self::Trial,
@@ -81,6 +88,8 @@ impl Command {
             ["disk-keys"] => Self::DiskKeys,
             ["mirror", "start"] => Self::MirrorStart,
             ["mirror", "monitor"] => Self::MirrorMonitor,
+            ["scan", "processes"] => Self::Scan(ScanKind::Processes),
+            ["scan", "usage"] => Self::Scan(ScanKind::Usage),
             ["etcd-backup"] => Self::EtcdBackup,
             ["etcd-send"] => Self::EtcdSend,
             ["watchdog"] => Self::Watchdog,
@@ -104,6 +113,7 @@ impl Command {
             Self::KubeletState => kubelet_state::reset_stale_cpu_and_memory_state(),
             Self::Volumes => runtime.block_on(volumes::mount_volumes()),
             Self::Swap => runtime.block_on(swap::reconcile_swap_file()),
+            Self::Ethernet => runtime.block_on(ethernet::apply_configured_settings()),
             Self::KernelArguments => runtime.block_on(kernel_arguments::apply_kernel_arguments()),
             Self::Extensions => runtime.block_on(extension_boot::activate_booted_set()),
             Self::Trial => runtime.block_on(trial::run_trial()),
@@ -115,6 +125,7 @@ impl Command {
             Self::DiskKeys => runtime.block_on(encryption::run_disk_key_monitor()),
             Self::MirrorStart => runtime.block_on(mirror_boot::assemble_mirror_at_boot()),
             Self::MirrorMonitor => runtime.block_on(mirror::run_mirror_monitor()),
+            Self::Scan(kind) => scan::run_scan(kind),
             Self::EtcdBackup => runtime.block_on(backup::run_backup_job()),
             Self::EtcdSend => runtime.block_on(backup::run_upload_job()),
             Self::Watchdog => runtime.block_on(hardware_watchdog::apply_configured_setting()),
@@ -147,7 +158,7 @@ mod tests {
             let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
             let files = folder.read_dir().unwrap().map(|file| file.unwrap().path());
             for unit in files.filter_map(|file| std::fs::read_to_string(file).ok()) {
-                let unit = unit.replace("%i", "check");
+                let unit = unit.replace("scan %i", "scan usage").replace("%i", "check");
                 for line in unit.lines().filter(|line| line.starts_with("Exec")) {
                     let mut words = line.split_whitespace();
                     if words.next().unwrap().ends_with("/usr/bin/machined") {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
+use machine_node::diagnostics::scan::Scanner;
 use machine_node::extensions::ExtensionStore;
 use machine_node::host::clock::{is_synchronized, timesyncd_saved_time_ms};
 use machine_node::host::journal::JournalReader;
@@ -32,6 +33,7 @@ use crate::fallback::CrashingSettingsFallback;
 use crate::identity::ApiCertificateRenewer;
 use crate::maintenance;
 use crate::minors::MinorVersionTracker;
+use crate::network_console;
 use crate::network_trial;
 use crate::node_control::RealNodeControl;
 use crate::reconcile::Reconciler;
@@ -87,6 +89,10 @@ pub async fn run() -> anyhow::Result<()> {
     tokio::spawn(report_missing_time_sync(
         Arc::clone(&board),
         is_synchronized,
+    ));
+    tokio::spawn(network_console::report_failed_checks(
+        Arc::clone(&ledger),
+        Arc::clone(&board),
     ));
     let mut listener = None;
     if ledger.active_config().is_none() {
@@ -216,6 +222,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         extensions: extensions.clone(),
         audit,
         journal: journal.clone(),
+        scanner: Arc::new(Scanner::new(systemd.clone())),
     };
     let reconciler = Reconciler {
         node: Arc::clone(&node),

@@ -17,6 +17,7 @@ mod identity;
 mod maintenance;
 mod metrics;
 mod minors;
+mod network_console;
 mod network_trial;
 mod no_state;
 mod node_control;

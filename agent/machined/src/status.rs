@@ -181,6 +181,12 @@ impl StatusBoard {
         self.status.borrow().clone()
     }
 
+    /// Waits until the machine's status meets the condition.
+    pub async fn wait_for_status(&self, condition: impl FnMut(&MachineStatus) -> bool) {
+        // Waiting fails only without a sender, and `self` owns the sender.
+        let _ = self.status.subscribe().wait_for(condition).await;
+    }
+
     /// Returns the number of reconcile passes since the agent started, grouped by the worst stage
     /// verdict of each pass.
     pub fn pass_outcome_counts(&self) -> BTreeMap<&'static str, u64> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use machine_config::Role;
 use machine_node::Node;
+use machine_node::diagnostics::scan::SCAN_UNIT_PREFIX;
 use machine_node::host::systemd::Systemd;
 use machine_node::kube::KubeError;
 use machine_node::ledger::{ConfigEntry, Ledger};
@@ -89,7 +90,11 @@ pub async fn watch_units(systemd: Systemd, wake: WakeSignal) {
                 let is_pod_mount = ["var-lib-kubelet-", "run-"]
                     .iter()
                     .any(|prefix| unit.starts_with(prefix));
-                if unit.ends_with(".service") || unit.ends_with(".mount") && !is_pod_mount {
+                // A scan changes nothing.
+                let is_scan = unit.starts_with(SCAN_UNIT_PREFIX);
+                if unit.ends_with(".service") && !is_scan
+                    || unit.ends_with(".mount") && !is_pod_mount
+                {
                     wake.wake();
                 }
             }

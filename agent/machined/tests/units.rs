@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const MAX_EXPOSURE: [(&str, f32); 36] = [
+const MAX_EXPOSURE: [(&str, f32); 38] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -36,6 +36,8 @@ const MAX_EXPOSURE: [(&str, f32); 36] = [
     ("machined-thaw.service", 5.9),
     // This unit runs kube-proxy, with the privileges to change its rules.
     ("machined-proxy-cleanup.service", 5.2),
+    // This unit must see all processes and mounts, and runs as an unprivileged user.
+    ("machined-scan@.service", 4.0),
     ("machined.service", 3.6),
     ("keepalived.service", 3.0),
     ("machined-no-state.service", 2.8),
@@ -45,6 +47,7 @@ const MAX_EXPOSURE: [(&str, f32); 36] = [
     ("haproxy.service", 2.0),
     ("machined-etcd-backup.service", 2.0),
     ("machined-etcd-send.service", 2.0),
+    ("machined-ethernet.service", 2.0),
     ("machined-firewall.service", 1.9),
     ("machined-etcd-restore.service", 1.4),
 ];

@@ -9,6 +9,7 @@ pub mod boot;
 pub mod conditions;
 #[cfg(test)]
 mod crash_matrix;
+pub mod diagnostics;
 pub mod durable;
 pub mod error;
 pub mod etcd;

@@ -21,6 +21,7 @@ use crate::files::RenderedFile;
 use crate::key_rotation::keys_in_use_digest;
 use crate::membership::EtcdMembershipRecord;
 use crate::render::{self, EarlierConfig, EtcdStartMode, LeafSpec};
+pub use config_queries::pod_logs_dir;
 pub use etcd::DesiredEtcd;
 pub use node::DesiredNodeMetadata;
 pub use objects::{DesiredClusterObjects, objects_digest};
@@ -43,7 +44,7 @@ pub const VIRTUAL_IP_UNIT: &str = "keepalived.service";
 /// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
 /// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
 /// only if it starts with [`render::MANAGED_HOSTS_TOML_HEADER`].
-pub const MANAGED_PATH_PATTERNS: [&str; 24] = [
+pub const MANAGED_PATH_PATTERNS: [&str; 25] = [
     render::TRUSTED_CAS_FILE,
     render::MODULE_PARAMETERS_FILE,
     "/etc/systemd/network/09-machined-*.network",
@@ -55,6 +56,7 @@ pub const MANAGED_PATH_PATTERNS: [&str; 24] = [
     render::WATCHDOG_DROP_IN_FILE,
     render::ISCSI_INITIATOR_FILE,
     render::SWAP_SIZE_FILE,
+    render::ETHERNET_SETTINGS_FILE,
     render::SYSLOG_FILES[0],
     render::SYSLOG_FILES[1],
     render::SYSLOG_FILES[2],

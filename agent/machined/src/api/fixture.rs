@@ -97,6 +97,7 @@ pub(crate) async fn start_api_with_ledger(
         extensions,
         audit,
         journal: JournalReader::with_journalctl_path(journal),
+        scanner: Arc::default(),
     };
     let (listener, address) = listener().await;
     let server_tls = Arc::new(super::ServerTls::new(&credentials(), Arc::clone(&board)).unwrap());

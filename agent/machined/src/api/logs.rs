@@ -1,7 +1,8 @@
 //! Implements the `Logs` and `Dmesg` calls, which stream service and kernel logs from the journal.
 
 use futures_util::{Stream, StreamExt};
-use machine_config::{EtcdRunAs, MachineConfig, SecretScrubber};
+use machine_config::{MachineConfig, SecretScrubber};
+use machine_node::diagnostics::pod_logs::static_pod_component;
 use machine_node::host::journal::{JournalError, JournalReader, JournalRecord};
 use machine_node::ledger::Ledger;
 use machined_proto::v1;
@@ -127,30 +128,20 @@ fn tail_arguments(follow: bool, tail: u32) -> impl Iterator<Item = String> {
         .chain(follow.then(|| "--follow".to_owned()))
 }
 
-/// Returns a hint on how to read the logs if `unit` names a component that runs as a pod on this
-/// machine.
+/// Returns the component if `unit` names one that runs as a static pod on this machine.
+pub(super) fn static_pod_of_unit(ledger: &Ledger, unit: &str) -> Option<&'static str> {
+    static_pod_component(
+        &ledger.active_config()?.bundle.config,
+        unit.trim_end_matches(".service"),
+    )
+}
+
+/// Returns a hint on how to read the logs if `unit` names an add-on that runs as a pod.
 pub(super) fn pod_logs_hint(config: &MachineConfig, unit: &str) -> Option<String> {
     let name = unit.strip_suffix(".service")?;
-    let control_plane = config.role().is_control_plane();
-    let runs_as_pod = match name {
-        "etcd" if control_plane && config.etcd_run_as() == EtcdRunAs::Pod => {
-            config.has_etcd_member()
-        }
-        "kube-apiserver" | "kube-controller-manager" | "kube-scheduler" => control_plane,
-        "kube-proxy" | "coredns" => config.role().is_kubernetes_node(),
-        _ => false,
-    };
-    let pod_selector = match name {
-        "kube-proxy" | "coredns" => format!(
-            "-l k8s-app={}",
-            if name == "coredns" { "kube-dns" } else { name }
-        ),
-        _ => format!("{name}-{}", config.hostname()),
-    };
-    runs_as_pod.then(|| {
-        format!(
-            "{name} runs as a pod: use kubectl logs -n kube-system {pod_selector}; if it keeps crashing, machinectl status shows its last log lines"
-        )
+    let is_addon = matches!(name, "kube-proxy" | "coredns") && config.role().is_kubernetes_node();
+    is_addon.then(|| {
+        format!("{name} runs as a pod: find the pod's name with machinectl host containers, then use machinectl logs --pod kube-system/NAME")
     })
 }
 

@@ -3,6 +3,7 @@
 mod digest_mask;
 mod etcd_member;
 mod extensions;
+mod host;
 mod minors;
 mod power;
 mod reset;
@@ -244,6 +245,9 @@ impl MachineService for MachineHandler {
         let peer = peer_of(&request)?;
         let request = request.get_ref();
         authz::authorize_raw_logs(&peer, request.raw)?;
+        if let Some(component) = logs::static_pod_of_unit(&self.parts.ledger, &request.unit) {
+            return self.stream_component_log(component, request).await;
+        }
         // A client that collects all logs accepts an empty log, so skip the check for it.
         if !request.unit.is_empty() && !request.redact {
             self.require_unit_has_log(&logs::validate_and_expand_unit_name(&request.unit)?)
@@ -358,10 +362,13 @@ impl MachineService for MachineHandler {
 
     async fn etcd_status(
         &self,
-        _: Request<v1::EtcdStatusRequest>,
+        request: Request<v1::EtcdStatusRequest>,
     ) -> RpcResult<v1::EtcdStatusResponse> {
         self.require_local_etcd()?;
-        let status = etcd::maintenance::etcd_status(&*self.parts.control).await?;
+        let measure_disks = request
+            .metadata()
+            .contains_key(machined_proto::MEASURE_DISKS_KEY);
+        let status = etcd::maintenance::etcd_status(&*self.parts.control, measure_disks).await?;
         Ok(Response::new(status))
     }
 

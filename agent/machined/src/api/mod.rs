@@ -34,6 +34,7 @@ mod validity;
 
 use std::sync::Arc;
 
+use machine_node::diagnostics::scan::Scanner;
 use machine_node::extensions::ExtensionStore;
 use machine_node::host::journal::JournalReader;
 use machine_node::ledger::Ledger;
@@ -106,6 +107,8 @@ pub struct ApiContext {
     pub audit: AuditLog,
     /// The systemd journal, from which logs are read.
     pub journal: JournalReader,
+    /// Runs the scans of processes and of disk usage.
+    pub scanner: Arc<Scanner>,
 }
 
 /// Serves the machine API until `stop` is cancelled. The certificates in `server_tls` can be

@@ -595,7 +595,7 @@ async fn logs_error_lists_units_for_a_typo_and_suggests_kubectl_logs_for_a_stati
     for pod in ["etcd", "kube-apiserver"] {
         let (code, why) = logs(pod).await.unwrap_err();
         assert_eq!(code, Code::NotFound);
-        let next = format!("kubectl logs -n kube-system {pod}-cp1");
+        let next = format!("static pod kube-system/{pod}-cp1 has no log");
         assert!(why.contains(&next), "{why}");
     }
 }

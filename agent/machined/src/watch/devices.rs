@@ -1,24 +1,24 @@
-//! Finds the udev rules, watchdog, kernel arguments and swap settings of a config that could not be
-//! applied, from their units' logs. This module does no I/O.
+//! Finds the udev rules, watchdog, kernel arguments, swap and NIC settings of a config that could not
+//! be applied, from their units' logs. This module does no I/O.
 
 use machine_config::MachineConfig;
 
 use super::kernel::{RejectedKernelSetting, UnitResultAndLog};
 
-/// The systemd units that apply `machine.udevRules`, `machine.watchdog`, `machine.kernelArguments`
-/// and `machine.swap`, in that order.
-pub const HARDWARE_SETTINGS_UNITS: [&str; 4] = [
+/// The systemd units that apply `machine.udevRules`, `machine.watchdog`, `machine.kernelArguments`,
+/// `machine.swap` and `machine.network.ethernet`, in that order.
+pub const HARDWARE_SETTINGS_UNITS: [&str; 5] = [
     "machined-devices.service",
     "machined-watchdog.service",
     "machined-kernel-arguments.service",
     "machined-swap.service",
+    "machined-ethernet.service",
 ];
 
-/// Returns each invalid udev rule, and the watchdog, kernel arguments or swap setting if its unit
-/// failed.
+/// Returns each invalid udev rule, and each other setting whose unit failed.
 pub fn rejected_hardware_settings(
     config: &MachineConfig,
-    [rules, watchdog, arguments, swap]: &[UnitResultAndLog; 4],
+    [rules, watchdog, arguments, swap, ethernet]: &[UnitResultAndLog; 5],
 ) -> Vec<RejectedKernelSetting> {
     let hardware = config.hardware();
     let mut found = Vec::new();
@@ -57,8 +57,9 @@ pub fn rejected_hardware_settings(
             !hardware.kernel_arguments.is_empty(),
             arguments,
         ),
-        // Swap is always checked, because disabling it can fail too.
+        // These are always checked, because removing a setting can fail too.
         ("swap", true, swap),
+        ("network.ethernet", true, ethernet),
     ];
     for (name, wanted, unit) in others {
         if wanted && unit.failed {
@@ -109,10 +110,11 @@ mod tests {
                 unit_log(true, &["none"]),
                 unit_log(true, &[]),
                 unit_log(false, &[]),
+                unit_log(true, &["cannot set rx ring size"]),
             ],
         );
         let names: Vec<_> = found.iter().map(|one| one.name.as_str()).collect();
-        assert_eq!(names, ["udevRules[1]", "watchdog"]);
+        assert_eq!(names, ["udevRules[1]", "watchdog", "network.ethernet"]);
         assert_eq!(
             rejected_hardware_settings(&config, &std::array::from_fn(|_| unit_log(false, &lines))),
             []

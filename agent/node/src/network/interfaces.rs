@@ -100,6 +100,12 @@ const POD_INTERFACE_PREFIXES: [&str; 11] = [
     "wireguard.cali",
 ];
 
+pub(crate) fn is_pod_interface(name: &str) -> bool {
+    POD_INTERFACE_PREFIXES
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
+}
+
 /// Returns the addresses of the interfaces that are up, in the kernel's order. Loopback, link-local
 /// and pod network addresses are omitted.
 pub fn host_addresses() -> Vec<IpAddr> {
@@ -113,11 +119,7 @@ pub(crate) fn host_interface_addresses() -> impl Iterator<Item = (String, IpNet)
     all.filter(|a| {
         a.flags.contains(InterfaceFlags::IFF_UP) && !a.flags.contains(InterfaceFlags::IFF_LOOPBACK)
     })
-    .filter(|a| {
-        !POD_INTERFACE_PREFIXES
-            .iter()
-            .any(|name| a.interface_name.starts_with(name))
-    })
+    .filter(|a| !is_pod_interface(&a.interface_name))
     .filter_map(|a| {
         let ip = |address: SockaddrStorage| {
             let v4 = address.as_sockaddr_in().map(|s| IpAddr::V4(s.ip()));

@@ -83,9 +83,22 @@ async fn resolve_gateways() -> Result<(bool, bool), NetlinkError> {
             gateways.extend(default_gateway(&route));
         }
     }
-    let started = Instant::now();
-    let mut responded = (false, false);
-    // Repeat until one gateway of each address family has responded.
+    // One gateway of each address family is enough.
+    let responding = responding_gateways(gateways, |a, b| a.is_ipv4() == b.is_ipv4()).await?;
+    Ok((
+        responding.iter().any(IpAddr::is_ipv4),
+        responding.iter().any(IpAddr::is_ipv6),
+    ))
+}
+
+/// Returns the gateways that respond to ARP or neighbor discovery. A gateway is no longer probed once
+/// `is_covered(gateway, responding)` holds for a responding gateway.
+pub(crate) async fn responding_gateways(
+    mut gateways: Vec<SocketAddr>,
+    is_covered: fn(IpAddr, IpAddr) -> bool,
+) -> Result<Vec<IpAddr>, NetlinkError> {
+    let (handle, started) = (connect_netlink()?, Instant::now());
+    let mut responded = Vec::new();
     while !gateways.is_empty() && started.elapsed() < GATEWAY_TIMEOUT {
         for gateway in &gateways {
             send_probe(*gateway).await;
@@ -110,12 +123,10 @@ async fn resolve_gateways() -> Result<(bool, bool), NetlinkError> {
                     _ => None,
                 });
             if is_reachable && gateways.iter().any(|gateway| Some(gateway.ip()) == ip) {
-                responded.0 |= ip.is_some_and(|ip| ip.is_ipv4());
-                responded.1 |= ip.is_some_and(|ip| ip.is_ipv6());
+                responded.extend(ip);
             }
         }
-        let (ipv4, ipv6) = responded;
-        gateways.retain(|gateway| !(gateway.is_ipv4() && ipv4 || gateway.is_ipv6() && ipv6));
+        gateways.retain(|gateway| !responded.iter().any(|ip| is_covered(gateway.ip(), *ip)));
     }
     Ok(responded)
 }
@@ -132,11 +143,16 @@ fn default_gateway(route: &RouteMessage) -> Option<SocketAddr> {
         }
     }
     let via = via.filter(|_| route.header.destination_prefix_length == 0)?;
-    Some(match via {
+    Some(probe_address(via, link))
+}
+
+/// Returns the address to which probes are sent for a gateway on the link with this index.
+pub(crate) fn probe_address(via: IpAddr, link: u32) -> SocketAddr {
+    match via {
         // The scope ID is needed for a link-local gateway.
         IpAddr::V6(ip) => SocketAddr::V6(SocketAddrV6::new(ip, DISCARD_PORT, 0, link)),
         IpAddr::V4(_) => SocketAddr::new(via, DISCARD_PORT),
-    })
+    }
 }
 
 async fn send_probe(gateway: SocketAddr) {

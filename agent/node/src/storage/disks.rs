@@ -84,6 +84,11 @@ pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
 /// Lists all disks from udev's data alone, so a disk that appears empty may contain data.
 pub(crate) async fn list_disks_without_probing() -> anyhow::Result<Vec<Disk>> {
     wait_for_udev().await;
+    list_disks_without_waiting_for_udev().await
+}
+
+/// Like [`list_disks_without_probing`], but the details of a new disk may still be missing.
+pub(crate) async fn list_disks_without_waiting_for_udev() -> anyhow::Result<Vec<Disk>> {
     let devices = list_block_devices().await?;
     Ok(merge_multipath(devices.into_iter().map(to_disk).collect()))
 }

@@ -53,6 +53,17 @@ impl NetNamespace {
             .expect("the job in the network namespace panicked")
     }
 
+    /// Like [`Self::run`], for asynchronous work.
+    pub(crate) fn block_on<T: Send + 'static>(
+        &self,
+        work: impl AsyncFnOnce() -> T + Send + 'static,
+    ) -> T {
+        self.run(|| {
+            let mut runtime = tokio::runtime::Builder::new_current_thread();
+            runtime.enable_all().build().unwrap().block_on(work())
+        })
+    }
+
     pub(crate) fn ip(&self, args: &str) {
         let args: Vec<String> = args.split(' ').map(str::to_owned).collect();
         let output = self.run(move || Command::new("ip").args(args).output().unwrap());

@@ -9,13 +9,18 @@ use super::DesiredState;
 use crate::files::RenderedFile;
 use crate::render;
 
+/// Returns the directory in which kubelet stores pod logs with this config.
+pub fn pod_logs_dir(config: &machine_config::MachineConfig) -> &str {
+    let configured = config.kubelet().extra_config.get("podLogsDir");
+    configured
+        .and_then(Value::as_str)
+        .unwrap_or("/var/log/pods")
+}
+
 impl DesiredState {
     /// Returns the directory in which kubelet stores pod logs.
     pub fn pod_logs_dir(&self) -> &str {
-        let configured = self.config.kubelet().extra_config.get("podLogsDir");
-        configured
-            .and_then(Value::as_str)
-            .unwrap_or("/var/log/pods")
+        pod_logs_dir(&self.config)
     }
 
     /// Returns the minor version of a component that this machine should run, or `None` if the

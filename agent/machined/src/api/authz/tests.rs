@@ -86,6 +86,16 @@ fn every_api_method_requires_the_expected_role() {
                 RequiredAccess::MachineOrRole(CallerRole::Admin)
             }
             ("machine.v1.ExtensionService", "PutExtension") => ADMIN,
+            (
+                "machine.v1.HostService",
+                "GetHostNetwork" | "GetHostDisks" | "ListHostProcesses" | "ListHostContainers"
+                | "ListHostImages",
+            ) => READER,
+            ("machine.v1.HostService", "GetHostUsage" | "CheckHost" | "StaticPodLogs") => OPERATOR,
+            (
+                "machine.v1.HostService",
+                "PodLogs" | "ListHostFiles" | "ReadHostFile" | "RemoveHostImage",
+            ) => ADMIN,
             _ => panic!("{path}: add the role that may call this method to this test"),
         }
     };
@@ -172,12 +182,27 @@ fn threat_model_doc_role_table_matches_the_role_that_each_api_method_requires() 
         ("reader", READER),
         ("operator: also", OPERATOR),
         ("admin: also", ADMIN),
+        (
+            "a machine, or a reader",
+            RequiredAccess::MachineOrRole(CallerRole::Reader),
+        ),
+        (
+            "a machine, or an admin",
+            RequiredAccess::MachineOrRole(CallerRole::Admin),
+        ),
     ];
     let mut table = "| who | calls |\n|---|---|\n".to_owned();
     let methods = methods();
     let others = ACCESS_BY_METHOD.iter().map(|(path, _)| (*path).to_owned());
     let all = others.filter(|path| !methods.contains(path));
     let all: Vec<_> = methods.iter().cloned().chain(all).collect();
+    for path in &all {
+        assert!(
+            rows.iter()
+                .any(|(_, access)| *access == required_access(path)),
+            "{path} is in no row"
+        );
+    }
     for (who, access) in rows {
         let names = all.iter().filter(|path| required_access(path) == access);
         let names = names.filter(|path| !path.contains("EnrolmentService"));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machined_proto::v1::extension_service_server::ExtensionServiceServer;
+use machined_proto::v1::host_service_server::HostServiceServer;
 use machined_proto::v1::key_rotation_service_server::KeyRotationServiceServer;
 use machined_proto::v1::machine_service_server::MachineServiceServer;
 use machined_proto::v1::raid_service_server::RaidServiceServer;
@@ -39,7 +40,7 @@ const SIGNING_RATE: RateLimit = RateLimit {
     refill_interval: Duration::from_secs(600),
 };
 
-/// Builds the routes of a configured machine: the machine, rollout, RAID, key rotation and extension services,
+/// Builds the routes of a configured machine: the machine, host, rollout, RAID, key rotation and extension services,
 /// metrics, health and reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
@@ -79,6 +80,8 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         digest_masker: Arc::new(DigestMasker::new()),
         stop: stop.clone(),
     };
+    let host =
+        HostServiceServer::new(machine.clone()).max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let machine = MachineServiceServer::new(machine)
         .max_encoding_message_size(4 * machined_proto::MESSAGE_LIMIT);
     let limited = |bytes| machine.clone().max_decoding_message_size(bytes);
@@ -94,6 +97,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .await;
     let routes = Routes::from(metrics)
         .add_service(machine)
+        .add_service(host)
         .add_service(rollouts)
         .add_service(raid)
         .add_service(keys)
@@ -103,6 +107,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .register_encoded_file_descriptor_set(machined_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("machine.v1.MachineService")
+        .with_service_name("machine.v1.HostService")
         .with_service_name("machine.v1.RolloutService")
         .with_service_name("machine.v1.RaidService")
         .with_service_name("machine.v1.KeyRotationService")

@@ -105,9 +105,10 @@ impl Node {
         self.operations.step(id, |_| ())?;
         let access = self.default_cluster_access(entry);
         let ended = async {
-            manifests
-                .iter()
-                .try_for_each(|path| files::remove_if_present(path))?;
+            manifests.iter().try_for_each(|path| {
+                crate::kube::manifest_changes::record_if_manifest(path, None)?;
+                files::remove_if_present(path)
+            })?;
             if pods == StoppedControlPlanePods::ApiServer {
                 return retire::wait_for_api_server_exit(&KubeApi::default(), &access).await;
             }
