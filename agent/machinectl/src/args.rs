@@ -15,6 +15,7 @@ mod etcd;
 pub mod examples;
 mod extension;
 mod generate;
+mod host;
 mod import;
 mod install;
 mod logs;
@@ -41,6 +42,7 @@ pub use generate::{
     GenConfigArgs, GenEnrolmentArgs, GenPrometheusArgs, GenSchemaArgs, GenSecretsArgs,
     GenerateCommand,
 };
+pub use host::{HostArgs, HostCommand, HostImagesCommand};
 pub use import::{ImportCommand, ImportKubeadmArgs, ImportTalosArgs, MachineRole};
 pub use install::{CreateInstallerImageArgs, InstallArgs};
 pub use logs::{EventsArgs, LogsArgs};
@@ -235,8 +237,10 @@ pub enum Command {
     /// List or restart a machine's services.
     #[command(name = "service", alias = "services")]
     Services(ServicesArgs),
-    /// Show the logs of a service.
+    /// Show the logs of a service or a pod, without the Kubernetes API.
     Logs(LogsArgs),
+    /// Inspect and test a machine's network, disks, processes and containers, without the Kubernetes API.
+    Host(HostArgs),
     /// Show the kernel log.
     Dmesg {
         /// Keep streaming new entries.

@@ -14,6 +14,7 @@ use machine_pki::CertificateFacts;
 use machined_proto::MESSAGE_LIMIT;
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::extension_service_client::ExtensionServiceClient;
+use machined_proto::v1::host_service_client::HostServiceClient;
 use machined_proto::v1::key_rotation_service_client::KeyRotationServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use machined_proto::v1::raid_service_client::RaidServiceClient;
@@ -220,6 +221,11 @@ impl ApiConnection {
         ExtensionServiceClient::new(self.channel.clone())
     }
 
+    /// Returns a gRPC client for the host diagnostics.
+    pub fn host_client(&self) -> HostServiceClient<Channel> {
+        HostServiceClient::new(self.channel.clone())
+    }
+
     /// Returns a gRPC client for the RAID service.
     pub fn raid_client(&self) -> RaidServiceClient<Channel> {
         RaidServiceClient::new(self.channel.clone())
@@ -299,6 +305,10 @@ impl ApiConnection {
 
     /// Converts the gRPC status of a failed call into an error for the user.
     pub fn grpc_status_to_failure(&self, operation: &str, status: &tonic::Status) -> Failure {
-        explain::grpc_error(&self.target, operation, status, &self.diagnostics)
+        let failure = explain::grpc_error(&self.target, operation, status, &self.diagnostics);
+        if failure.unimplemented && self.is_configured() {
+            return failure.with_next_step("upgrade this machine, because it runs an older agent");
+        }
+        failure
     }
 }

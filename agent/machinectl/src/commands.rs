@@ -13,6 +13,7 @@ mod events;
 mod extension;
 mod generate;
 mod health;
+pub(crate) mod host;
 mod images;
 mod import;
 mod install;
@@ -74,6 +75,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Events(args) => events::run(common, args).await,
         Command::Services(args) => services::run(common, args).await,
         Command::Logs(args) => logs::run(common, args).await,
+        Command::Host(args) => host::run(common, args).await,
         Command::Dmesg { follow, raw } => logs::dmesg(common, follow, raw).await,
         Command::Kubeconfig(args) => kubeconfig::run(common, args).await,
         Command::Health { output } => health::run(common, output).await,

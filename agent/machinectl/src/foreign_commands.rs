@@ -8,19 +8,28 @@ use machine_config::Endpoint;
 use crate::failure::Failure;
 use crate::output::shell_quote;
 
-const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and service, or run your own tools with kubectl debug node/NAME";
+const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and host, or run your own tools with kubectl debug node/NAME";
 
 #[rustfmt::skip]
 const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["create"], "machinectl apply -f cluster.yaml, or machinectl apply-config -n NODE -f FILE"),
-    (&["cat", "containers", "copy", "cp", "exec", "inspect", "list", "ls", "memory", "mounts", "netstat", "pcap", "processes", "ps", "read", "shell", "ssh", "stats", "usage"], NO_SHELL_HINT),
+    (&["copy", "cp", "exec", "inspect", "pcap", "shell", "ssh"], NO_SHELL_HINT),
+    (&["cat", "read"], "machinectl host read PATH"),
+    (&["list", "ls"], "machinectl host ls PATH"),
+    (&["containers", "crictl"], "machinectl host containers"),
+    (&["ethtool", "ip", "netstat", "network", "routes", "ss"], "machinectl host network"),
+    (&["check", "dig", "nslookup", "ping"], "machinectl host check"),
+    (&["df", "lsblk", "mounts"], "machinectl host disks"),
+    (&["du", "usage"], "machinectl host usage"),
+    (&["processes", "ps", "stats"], "machinectl host processes"),
+    (&["free", "memory"], "machinectl host processes, or machinectl host read /proc/meminfo"),
     (&["certs", "renew"], "certificates are renewed automatically; use machinectl rotate to replace keys"),
     (&["convert", "migrate"], "machinectl import"),
     (&["delete", "drain", "cordon", "uncordon"], "manage nodes with kubectl; machinectl reboot and shutdown drain the node automatically"),
-    (&["disks", "disk"], "machinectl install -n NODE lists the disks of a machine that booted from an installer image, and machinectl raid status the mirrored system disks"),
+    (&["disks", "disk"], "machinectl host disks; machinectl install -n NODE lists the disks of a machine that booted from an installer image, and machinectl raid status the mirrored system disks"),
     (&["edit", "patch"], "use machinectl gen config --patch FILE, or edit the machine's config file; then run machinectl apply-config"),
     (&["get", "describe", "show", "info", "conformance"], "use machinectl status, or machinectl health to list all problems"),
-    (&["image"], "machinectl images"),
+    (&["image"], "machinectl host images lists a machine's images, and machinectl images the images that a config needs"),
     (&["init", "up"], "run machinectl gen config, then apply-config for each machine, then bootstrap on the first control plane"),
     (&["join", "add"], "run machinectl gen config and apply-config for the new machine; or use kubeadm join with a token from machinectl token create"),
     (&["node", "nodes", "machines"], "machinectl status lists the context's machines; use kubectl for their Kubernetes nodes"),
@@ -30,17 +39,49 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["undo"], "machinectl config rollback restores an earlier config, and machinectl rollback restores the previous OS version"),
     (&["systemctl"], "machinectl service"),
     (&["journalctl", "log"], "machinectl logs UNIT"),
-    (&["time", "date"], "machinectl status reports a machine whose clock is wrong"),
+    (&["time", "date"], "machinectl host check compares a machine's clock with its time servers"),
     (&["top", "watch"], "machinectl dashboard"),
     (&["update"], "machinectl upgrade RELEASE"),
     (&["upgrade-k8s"], "machinectl rollout start --kubernetes v1.37 upgrades to a minor version; patch versions come with OS releases"),
     (&["use-context", "use"], "machinectl context use NAME"),
 ];
 
+/// The equivalents of `talosctl get RESOURCE`, by the start of the resource's name.
+#[rustfmt::skip]
+const RESOURCE_HINTS: &[(&[&str], &str)] = &[
+    (&["ethernet"], "machinectl host network --all"),
+    (&["address", "link", "nodeaddress", "resolver", "route"], "machinectl host network"),
+    (&["blockdevice", "discoveredvolume", "disk", "mount", "volume"], "machinectl host disks"),
+    (&["dnsupstream", "time"], "machinectl host check"),
+    (&["staticpod"], "machinectl host containers"),
+    (&["extension"], "machinectl extension list"),
+    (&["machineconfig", "mc"], "machinectl config get"),
+];
+
+/// The flags with a value that may come before the command, in `machinectl` or in `talosctl`.
+const FLAGS_WITH_VALUE: [&str; 12] = [
+    "-o",
+    "--output",
+    "--namespace",
+    "-c",
+    "--context",
+    "-e",
+    "--endpoints",
+    "-n",
+    "--node",
+    "--nodes",
+    "--request-timeout",
+    "--talosconfig",
+];
+
+const POD_LOGS_HINT: &str = "machinectl logs --pod NAMESPACE/NAME shows a pod's log, and machinectl host containers lists the pods";
+
 /// Each entry is a command, a flag that `talosctl` has for that command, and the machinectl
 /// equivalent.
 #[rustfmt::skip]
 const TALOSCTL_FLAG_HINTS: &[(&str, &str, &str)] = &[
+    ("logs", "-k", POD_LOGS_HINT),
+    ("logs", "--kubernetes", POD_LOGS_HINT),
     ("upgrade", "--image", "a release is a signed file, not a container image: machinectl upgrade FILE"),
     ("reset", "--graceful", "a reset drains the node and removes it from etcd by default; --force skips both"),
     ("reset", "--user-disks-to-wipe", "in a reset, --disk SERIAL wipes another disk; --dry-run lists the disks with their serial numbers"),
@@ -66,25 +107,39 @@ fn talosctl_flag(error: &clap::Error, words: &[String]) -> Option<Failure> {
 #[must_use]
 pub fn suggest_equivalent(
     error: &clap::Error,
-    mut words: impl Iterator<Item = String>,
+    words: impl Iterator<Item = String>,
 ) -> Option<Failure> {
-    if error.kind() == ErrorKind::UnknownArgument {
-        let words: Vec<_> = words.collect();
-        return talosctl_flag(error, &words).or_else(|| talosctl_gen_config(&words));
+    let words: Vec<_> = words.collect();
+    match error.kind() {
+        ErrorKind::UnknownArgument => talosctl_flag(error, &words)
+            .or_else(|| talosctl_gen_config(&words))
+            .or_else(|| foreign_command(&words)),
+        ErrorKind::InvalidSubcommand => foreign_command(&words),
+        _ => None,
     }
-    if error.kind() != ErrorKind::InvalidSubcommand {
-        return None;
-    }
-    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
-        return None;
-    };
-    // The hints apply only to top-level commands, not to the subcommands of a valid command.
-    if words.find(|word| !word.starts_with('-')).as_ref() != Some(typed) {
-        return None;
-    }
-    let (_, next) = COMMAND_HINTS
+}
+
+/// Looks up the top-level command. The subcommands of a valid command get no hint.
+fn foreign_command(words: &[String]) -> Option<Failure> {
+    let mut is_flag_value = false;
+    let mut positional = words.iter().map(String::as_str).filter(|word| {
+        !std::mem::replace(&mut is_flag_value, FLAGS_WITH_VALUE.contains(word))
+            && !word.starts_with('-')
+    });
+    let typed = positional.next()?;
+    let resource = positional
+        .next()
+        .filter(|_| typed == "get")
+        .unwrap_or_default()
+        .to_lowercase();
+    let by_resource = RESOURCE_HINTS
         .iter()
-        .find(|(names, _)| names.contains(&typed.as_str()))?;
+        .find(|(names, _)| names.iter().any(|name| resource.starts_with(name)));
+    let (_, next) = by_resource.or_else(|| {
+        COMMAND_HINTS
+            .iter()
+            .find(|(names, _)| names.contains(&typed))
+    })?;
     Some(Failure::usage(format!("unknown command {typed}")).with_next_step(*next))
 }
 
@@ -126,13 +181,22 @@ mod tests {
     }
 
     #[test]
-    fn talosctl_upgrade_and_reset_syntax_gets_a_hint_to_the_equivalent() {
+    fn talosctl_syntax_gets_a_hint_to_the_equivalent() {
         for (line, hint) in [
             ("upgrade-k8s --to 1.37.3", "rollout start --kubernetes"),
             (
                 "upgrade --image registry.example/installer:v1.13.0",
                 "signed file",
             ),
+            ("get -o yaml links", "host network"),
+            ("-n 192.0.2.1 get LinkStatus", "host network"),
+            ("--nodes 192.0.2.1 -e cp1 get disks", "host disks"),
+            ("read /proc/meminfo", "host read"),
+            ("-n cp1 ls /dev", "host ls"),
+            ("netstat -tlp", "host network"),
+            ("containers -k", "host containers"),
+            ("usage -H /var", "host usage"),
+            ("logs -k kube-system/a:b", "logs --pod"),
             ("reset --graceful=false", "--force"),
             ("reset --user-disks-to-wipe /dev/sdb", "--disk SERIAL"),
         ] {

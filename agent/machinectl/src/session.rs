@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::args::GlobalArgs;
+use crate::args::{ClientRole, GlobalArgs};
 use crate::client::{self, ApiConnection, ClientTimeouts};
 use crate::command;
 use crate::context::{self, Context, Contexts};
@@ -135,6 +135,13 @@ impl Session {
             Some(name) => format!("{name}={}", target.address()),
             None => target.address(),
         }
+    }
+
+    /// Returns the role of the context's client certificate, or the lowest role if it has none.
+    pub fn client_role(&self) -> ClientRole {
+        let facts = machine_pki::inspect_certificate(&self.context.certificate).ok();
+        let role = facts.and_then(|facts| ClientRole::from_organizations(&facts.organizations));
+        role.unwrap_or(ClientRole::Reader)
     }
 
     /// Connects to a machine, whose certificate must be valid for the target's name.

@@ -1,9 +1,8 @@
 //! Prints the gRPC streams of several machines concurrently, as their items arrive.
 
-use machined_proto::v1::machine_service_client::MachineServiceClient;
-use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
+use crate::client::ApiConnection;
 use crate::failure::Failure;
 use crate::files;
 use crate::fleet;
@@ -12,11 +11,12 @@ use crate::target::Target;
 
 /// Prints every item of each machine's stream, with the node name if there are several machines. If
 /// one stream fails, the others continue.
-pub(crate) async fn print_streams<T, F>(
+pub(crate) async fn print_streams<Client, T, F>(
     session: &Session,
     targets: Vec<Target>,
     verb: &str,
-    open: impl Fn(MachineServiceClient<Channel>) -> F,
+    client: fn(&ApiConnection) -> Client,
+    open: impl Fn(Client) -> F,
     line: impl Fn(Option<&str>, &T) -> Option<String>,
 ) -> Result<(), Failure>
 where
@@ -28,9 +28,7 @@ where
     // behind the concurrency limit would never start.
     let outcomes = fleet::run_with_concurrency_limit(targets.len(), targets, |target| async move {
         let link = session.connect(&target).await?;
-        let mut stream = link
-            .await_response(verb, open(link.machine_client()))
-            .await?;
+        let mut stream = link.await_response(verb, open(client(&link))).await?;
         let node = several.then(|| target.label());
         loop {
             match stream.message().await {

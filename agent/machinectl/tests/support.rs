@@ -273,3 +273,27 @@ fn support_omits_logs_for_reader_role_and_never_overwrites_a_file() {
     let texts = workstation.unpack(Path::new(out.trim()));
     assert_eq!(texts.len(), 1, "the archive must contain only the summary");
 }
+
+/// The fake machine has no host service, like older agents.
+#[test]
+fn diagnostics_on_an_older_agent_advise_an_upgrade() {
+    let workstation = Workstation::new();
+    let (port, _) = workstation.start_machine();
+    let home = workstation.home.path();
+    run(
+        home,
+        &format!("context add demo --secrets secrets.yaml -n cp1=127.0.0.1:{port}"),
+    );
+    for command in [
+        "host network",
+        "host read /proc/meminfo",
+        "logs etcd --previous",
+        "logs --pod a/b",
+    ] {
+        let (code, _, err) = run(home, command);
+        assert!(
+            code == 1 && err.contains("upgrade this machine"),
+            "{command}: {err}"
+        );
+    }
+}

@@ -24,9 +24,18 @@ pub struct EventsArgs {
 /// Arguments of `machinectl logs`.
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// systemd unit, such as kubelet. Defaults to all units.
+    /// systemd unit or control plane component, such as kubelet, etcd or kube-apiserver. Defaults to all units.
     #[arg(value_name = "UNIT", default_value = "")]
     pub unit: String,
+    /// Show the log of this pod. Requires the admin role, except for the control plane's static pods.
+    #[arg(long, value_name = "NAMESPACE/NAME", conflicts_with_all = ["unit", "boot"], value_parser = parse_pod)]
+    pub pod: Option<String>,
+    /// The container to show, if the pod has several.
+    #[arg(long, value_name = "NAME", requires = "pod", conflicts_with = "unit")]
+    pub container: Option<String>,
+    /// Show the log of the container's start before the latest one.
+    #[arg(short, long, conflicts_with_all = ["follow", "boot"])]
+    pub previous: bool,
     /// Keep streaming new entries.
     #[arg(short, long)]
     pub follow: bool,
@@ -43,4 +52,17 @@ pub struct LogsArgs {
     /// Do not redact secrets. Requires the admin role.
     #[arg(long)]
     pub raw: bool,
+}
+
+fn parse_pod(text: &str) -> Result<String, &'static str> {
+    match text.split_once('/') {
+        Some((namespace, name))
+            if !namespace.is_empty() && !name.is_empty() && !name.contains(['/', ':']) =>
+        {
+            Ok(text.to_owned())
+        }
+        _ => Err(
+            "write the pod as NAMESPACE/NAME, such as kube-system/etcd-cp1, and select a container with --container",
+        ),
+    }
 }

@@ -4,6 +4,7 @@ use machined_proto::v1::{Event, EventsRequest};
 use serde_json::{Value, json};
 
 use crate::args::{EventsArgs, GlobalArgs, OutputFormat};
+use crate::client::ApiConnection;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::streams;
@@ -22,6 +23,7 @@ pub(super) async fn run(common: &GlobalArgs, args: EventsArgs) -> Result<(), Fai
         session,
         session.targets()?,
         "events",
+        ApiConnection::machine_client,
         |mut machine| async move { machine.events(request).await },
         |node, event: &Event| {
             let wanted = kind.is_none_or(|kind| kind == event.kind);

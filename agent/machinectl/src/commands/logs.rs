@@ -1,29 +1,34 @@
-//! The `logs` and `dmesg` commands, which stream a machine's journal and kernel log.
+//! The `logs` and `dmesg` commands, which stream a machine's journal, pod logs and kernel log.
 
 use jiff::Timestamp;
-use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest};
+use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest, PodLogsRequest};
 
-use crate::args::{GlobalArgs, LogsArgs};
+use crate::args::{ClientRole, GlobalArgs, LogsArgs};
+use crate::client::ApiConnection;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::streams;
 use crate::time;
 
-/// Prints the journal of one systemd unit, or of all units.
+/// Prints the log of a pod, or the journal of one systemd unit or of all units.
 pub(super) async fn run(common: &GlobalArgs, args: LogsArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let since = args
         .since
         .as_deref()
         .map(|text| time::parse_since_to_epoch_ms(text, Timestamp::now()));
+    let since_ms = since
+        .transpose()
+        .map_err(|e| Failure::usage(e.to_string()))?
+        .unwrap_or(0);
+    if args.pod.is_some() || args.previous || args.unit.contains('/') {
+        return print_pod_log(session, args, since_ms).await;
+    }
     let everything = args.unit.is_empty();
     let request = &LogsRequest {
         unit: args.unit,
         follow: args.follow,
-        since_ms: since
-            .transpose()
-            .map_err(|e| Failure::usage(e.to_string()))?
-            .unwrap_or(0),
+        since_ms,
         tail: args.tail,
         boot: args.boot,
         // Some older agents remove secrets only if this is set.
@@ -34,6 +39,7 @@ pub(super) async fn run(common: &GlobalArgs, args: LogsArgs) -> Result<(), Failu
         session,
         session.targets()?,
         "logs",
+        ApiConnection::machine_client,
         |mut machine| async move {
             if request.redact && !everything {
                 // An agent reports an unknown unit only without `redact`. This stream is not read.
@@ -43,11 +49,56 @@ pub(super) async fn run(common: &GlobalArgs, args: LogsArgs) -> Result<(), Failu
                     tail: 1,
                     ..request.clone()
                 };
-                machine.logs(probe).await?;
+                machine.logs(probe).await.map_err(|status| {
+                    // Older agents refer to kubectl for the log of a static pod.
+                    if status.message().contains("runs as a pod: use kubectl") {
+                        let hint = "upgrade this machine to read pod logs without the API server";
+                        return tonic::Status::new(
+                            status.code(),
+                            format!("{}; {hint}", status.message()),
+                        );
+                    }
+                    status
+                })?;
             }
             machine.logs(request.clone()).await
         },
         |node, line| Some(format_log_line(node, line, everything)),
+    )
+    .await
+}
+
+async fn print_pod_log(session: &Session, args: LogsArgs, since_ms: i64) -> Result<(), Failure> {
+    if args.unit.contains('/') || args.unit.is_empty() && args.pod.is_none() {
+        return Err(Failure::usage(
+            "name a control plane component such as etcd, or a pod with --pod NAMESPACE/NAME",
+        ));
+    }
+    let may_read_any_pod = args.pod.is_some() && session.client_role() == ClientRole::Admin;
+    let request = &PodLogsRequest {
+        pod: args.pod.unwrap_or(args.unit),
+        container: args.container.unwrap_or_default(),
+        previous: args.previous,
+        follow: args.follow,
+        since_ms,
+        tail: args.tail,
+        raw: args.raw,
+    };
+    streams::print_streams(
+        session,
+        session.targets()?,
+        "reading a pod's log",
+        ApiConnection::host_client,
+        |mut host| async move {
+            if may_read_any_pod {
+                host.pod_logs(request.clone()).await
+            } else {
+                host.static_pod_logs(request.clone())
+                    .await
+                    .map_err(super::host::recognize_older_agent)
+            }
+        },
+        |node, line| Some(format_log_line(node, line, false)),
     )
     .await
 }
@@ -59,6 +110,7 @@ pub(super) async fn dmesg(common: &GlobalArgs, follow: bool, raw: bool) -> Resul
         session,
         session.targets()?,
         "dmesg",
+        ApiConnection::machine_client,
         |mut machine| async move {
             let request = DmesgRequest {
                 follow,

@@ -43,11 +43,8 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportBundleArgs) -> Result<
     // Open the file first, so that an unusable path fails before minutes of collection.
     let file = AtomicFile::create_owner_only(&path, false)?;
     let facts = machine_pki::inspect_certificate(&session.context.certificate).ok();
-    let role = facts
-        .as_ref()
-        .and_then(|facts| ClientRole::from_organizations(&facts.organizations));
     let options = &CollectOptions {
-        role: role.unwrap_or(ClientRole::Reader),
+        role: session.client_role(),
         since_ms: time::parse_since_to_epoch_ms(&args.since, now)
             .map_err(|e| Failure::usage(e.to_string()))?,
         timeout: args.timeout,
@@ -167,7 +164,7 @@ impl ProgressLog {
 fn skipped_for_role(role: ClientRole) -> Option<&'static str> {
     match role {
         ClientRole::Reader => Some(
-            "not collected: logs, which require the operator role; configs and kubectl output, which require the admin role",
+            "not collected: host checks, disk usage and logs, which require the operator role; configs and kubectl output, which require the admin role",
         ),
         ClientRole::Operator => {
             Some("not collected: configs and kubectl output, which require the admin role")

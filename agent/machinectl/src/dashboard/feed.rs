@@ -11,8 +11,9 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::Sender;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::state::{FeedUpdate, TabSubscription};
+use super::state::{FeedUpdate, HOST_VIEWS, TabSubscription};
 use crate::client::ApiConnection;
+use crate::commands::host;
 use crate::failure::{Failure, FailureKind};
 use crate::fleet;
 use crate::session::Session;
@@ -23,6 +24,9 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The delay between etcd status requests, each of which queries every member.
 const ETCD_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The delay between the requests of the host tab.
+const HOST_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delay before retrying a machine that did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -114,6 +118,7 @@ impl DashboardFetchTasks {
                         "the dashboard's event or log stream ended; reconnecting".to_owned(),
                         false,
                     ),
+                    Err(failure) if failure.unimplemented => (failure.to_string(), true),
                     Err(failure) => (failure.message, failure.kind == FailureKind::NotPermitted),
                 };
                 // Do not retry after a permission error: it would fail again, and each attempt adds
@@ -155,8 +160,10 @@ async fn follow(
     subscription: &TabSubscription,
     updates: &Sender<FeedUpdate>,
 ) -> Result<(), Failure> {
-    let (TabSubscription::Events(at) | TabSubscription::Log(at, _) | TabSubscription::Etcd(at)) =
-        subscription;
+    let (TabSubscription::Events(at)
+    | TabSubscription::Log(at, _)
+    | TabSubscription::Etcd(at)
+    | TabSubscription::Host(at, _)) = subscription;
     let link = session.connect(&targets[*at]).await?;
     let mut machine = link.machine_client();
     // Send errors are ignored: the receiver closes only when this task is about to be stopped.
@@ -187,6 +194,15 @@ async fn follow(
                 let _ = updates.send(FeedUpdate::Line(line)).await;
             }
         }
+        TabSubscription::Host(_, view) => loop {
+            let text = host::fetch_report(&link, &HOST_VIEWS[*view].1)
+                .await?
+                .text_with_warnings();
+            let _ = updates
+                .send(FeedUpdate::Host(subscription.clone(), text))
+                .await;
+            tokio::time::sleep(HOST_POLL_INTERVAL).await;
+        },
         TabSubscription::Etcd(_) => loop {
             let call = machine.etcd_status(EtcdStatusRequest {});
             let status = link.await_response("etcd status", call).await?;

@@ -36,7 +36,7 @@ pub(super) fn interpret_event(event: &Event) -> TerminalEventOutcome {
         KeyCode::PageUp => NavigationAction::Scroll(-PAGE_LINES),
         KeyCode::PageDown | KeyCode::Char(' ') => NavigationAction::Scroll(PAGE_LINES),
         KeyCode::End => NavigationAction::End,
-        KeyCode::Char(digit @ '1'..='4') => {
+        KeyCode::Char(digit @ '1'..='5') => {
             let at = usize::from(digit as u8 - b'1');
             NavigationAction::SelectTab(DetailTab::TABS_WITH_LABELS[at].0)
         }

@@ -8,15 +8,27 @@ use std::time::Instant;
 use machine_plan::stable_text::is_failure_event;
 use machined_proto::v1::{EtcdStatusResponse, Event, LogLine, StatusResponse};
 
+use crate::args::HostCommand;
+
 /// How many event or log lines the dashboard keeps.
 pub(super) const MAX_SCROLLBACK_LINES: usize = 1000;
 
-/// The systemd units that the logs view offers.
-pub(super) const LOG_UNITS: [&str; 7] = [
+/// The views of the host tab. The reader role may see all of them.
+pub(super) static HOST_VIEWS: [(&str, HostCommand); 5] = [
+    ("network", HostCommand::Network { all: false }),
+    ("disks", HostCommand::Disks),
+    ("processes", HostCommand::Processes { all: false }),
+    ("containers", HostCommand::Containers),
+    ("images", HostCommand::Images { command: None }),
+];
+
+/// The systemd units and static pods that the logs view offers.
+pub(super) const LOG_UNITS: [&str; 8] = [
     "machined",
     "kubelet",
     "containerd",
     "etcd",
+    "kube-apiserver",
     "haproxy",
     "keepalived",
     "systemd-networkd",
@@ -32,14 +44,17 @@ pub(super) enum DetailTab {
     Logs,
     /// The status of the etcd members.
     Etcd,
+    /// The results of the `host` commands.
+    Host,
 }
 
 impl DetailTab {
-    pub(super) const TABS_WITH_LABELS: [(Self, &str); 4] = [
+    pub(super) const TABS_WITH_LABELS: [(Self, &str); 5] = [
         (Self::Stages, "stages"),
         (Self::Events, "events"),
         (Self::Logs, "logs"),
         (Self::Etcd, "etcd"),
+        (Self::Host, "host"),
     ];
 
     fn cycle(self, step: usize) -> Self {
@@ -67,6 +82,8 @@ pub(super) enum TabSubscription {
     Events(usize),
     Log(usize, &'static str),
     Etcd(usize),
+    /// The second index selects one of [`HOST_VIEWS`].
+    Host(usize, usize),
 }
 
 /// New data or an error that a background task sends to the dashboard.
@@ -79,6 +96,8 @@ pub(super) enum FeedUpdate {
     Event(Event),
     Line(LogLine),
     Etcd(Box<EtcdStatusResponse>),
+    /// The formatted result of a `host` command, for the subscription that requested it.
+    Host(TabSubscription, String),
     /// The subscription failed, with the reason.
     StreamFailed(String),
 }
@@ -91,7 +110,7 @@ pub(super) enum NavigationAction {
     SelectTab(DetailTab),
     NextTab,
     PreviousTab,
-    /// Moves the unit selection of the logs tab by this many entries.
+    /// Moves the unit selection of the logs tab, or the view of the host tab, by this many entries.
     MoveUnit(isize),
     /// Scrolls down by this many lines, or up if negative.
     Scroll(isize),
@@ -107,6 +126,8 @@ pub(super) struct Dashboard {
     pub(super) selected: usize,
     pub(super) view: DetailTab,
     unit: usize,
+    pub(super) host_view: usize,
+    pub(super) host_text: Option<String>,
     /// The scroll offset in lines: from the end for events and logs, and from the top for stages
     /// and etcd.
     pub(super) scroll_offset: usize,
@@ -139,6 +160,8 @@ impl Dashboard {
             selected: 0,
             view: DetailTab::default(),
             unit: 0,
+            host_view: 0,
+            host_text: None,
             scroll_offset: 0,
             lines: VecDeque::new(),
             etcd: None,
@@ -165,6 +188,7 @@ impl Dashboard {
                 self.selected_log_unit(),
             )),
             DetailTab::Etcd => self.etcd_source().map(TabSubscription::Etcd),
+            DetailTab::Host => Some(TabSubscription::Host(self.selected, self.host_view)),
         }
     }
 
@@ -208,6 +232,9 @@ impl Dashboard {
                     .saturating_add_signed(step)
                     .min(LOG_UNITS.len() - 1);
             }
+            NavigationAction::MoveUnit(step) if self.view == DetailTab::Host => {
+                self.host_view = move_index(self.host_view, step, HOST_VIEWS.len());
+            }
             NavigationAction::MoveUnit(_) => {}
             NavigationAction::Scroll(step) => {
                 // Events and logs count their offset from the end, so the direction is reversed for
@@ -242,6 +269,7 @@ impl Dashboard {
         self.scroll_offset = 0;
         self.stream_error = None;
         self.etcd = None;
+        self.host_text = None;
         self.stream_started = false;
     }
 
@@ -280,6 +308,12 @@ impl Dashboard {
             FeedUpdate::Etcd(status) => {
                 self.etcd = Some(*status);
                 self.stream_error = None;
+            }
+            FeedUpdate::Host(subscription, text) => {
+                if self.subscription_for_current_tab() == Some(subscription) {
+                    self.host_text = Some(text);
+                    self.stream_error = None;
+                }
             }
             FeedUpdate::StreamFailed(why) => self.stream_error = Some(why),
         }

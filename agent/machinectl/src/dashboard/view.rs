@@ -11,7 +11,7 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::state::{Dashboard, DetailTab};
+use super::state::{Dashboard, DetailTab, HOST_VIEWS};
 use crate::commands::{latest_rollout, rollout_line};
 use crate::output::pluralize;
 
@@ -133,6 +133,12 @@ fn tab_bar(dashboard: &Dashboard, theme: Theme) -> Line<'static> {
             dashboard.selected_log_unit()
         )));
     }
+    if dashboard.view == DetailTab::Host {
+        line.push_span(Span::raw(format!(
+            "  {}",
+            HOST_VIEWS[dashboard.host_view].0
+        )));
+    }
     line
 }
 
@@ -140,6 +146,9 @@ fn key_help(dashboard: &Dashboard, area: Rect, theme: Theme) -> Line<'static> {
     let mut keys = vec!["q quit", "↑↓ machine", "tab view", "PgUp PgDn scroll"];
     if dashboard.view == DetailTab::Logs {
         keys.insert(3, "←→ unit");
+    }
+    if dashboard.view == DetailTab::Host {
+        keys.insert(3, "←→ topic");
     }
     if dashboard.scrolls_from_end() && dashboard.scroll_offset > 0 {
         keys.push("End newest");

@@ -3,11 +3,11 @@
 
 use std::collections::VecDeque;
 
-use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest};
-use tonic::{Response, Status, Streaming};
+use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest, PodLogsRequest};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::client::ApiConnection;
-use crate::commands::logs;
+use crate::commands::{host, logs};
 use crate::failure::Failure;
 
 /// The maximum number of lines kept per log.
@@ -20,6 +20,11 @@ pub(super) const MAX_LOG_BYTES: usize = 2 << 20;
 pub(super) enum LogSelector {
     /// The journal of one systemd unit in the current boot.
     Unit(String),
+    /// The log of the latest or the previous start of a static pod.
+    StaticPod {
+        component: &'static str,
+        previous: bool,
+    },
     /// The last journal lines of all units in the previous boot.
     PreviousBoot,
     /// The kernel log of the current boot.
@@ -50,6 +55,29 @@ pub(super) async fn fetch_log(
                 ..tail_request()
             };
             (false, open(link, machine.logs(request)).await?)
+        }
+        LogSelector::StaticPod {
+            component,
+            previous,
+        } => {
+            let request = PodLogsRequest {
+                pod: component.to_owned(),
+                previous,
+                since_ms,
+                tail: MAX_LOG_LINES,
+                ..PodLogsRequest::default()
+            };
+            let call = async { Ok(link.host_client().static_pod_logs(request).await) };
+            match link
+                .with_call_timeout("logs", call)
+                .await?
+                .map_err(host::recognize_older_agent)
+            {
+                Ok(stream) => (false, stream.into_inner()),
+                // The machine does not run the pod, or the pod has never restarted.
+                Err(status) if status.code() == Code::NotFound => return Ok(String::new()),
+                Err(status) => return Err(link.grpc_status_to_failure("pod logs", &status)),
+            }
         }
         LogSelector::PreviousBoot => {
             let request = LogsRequest {

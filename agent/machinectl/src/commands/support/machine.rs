@@ -14,10 +14,10 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::log::{self, LogSelector};
-use crate::args::{ClientRole, OutputFormat};
+use crate::args::{ClientRole, HostCommand, OutputFormat};
 use crate::client::ApiConnection;
 use crate::commands::health::{self, MachineHealthReport};
-use crate::commands::{config, etcd, events, services, status, version};
+use crate::commands::{config, etcd, events, host, services, status, version};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
@@ -31,6 +31,14 @@ const MAX_CONFIG_GENERATIONS: usize = 5;
 
 /// The units whose logs are collected if the machine cannot list its services.
 const FALLBACK_UNITS: [&str; 4] = ["machined", "containerd", "kubelet", "systemd-networkd"];
+
+/// The components whose pod logs are collected from the machines that run them.
+const STATIC_PODS: [&str; 4] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+];
 
 /// The client's role and the time limits for collecting support data.
 pub(super) struct CollectOptions {
@@ -193,6 +201,34 @@ async fn build_queries<'a>(
             to_yaml(etcd::maintenance::status_to_json(&response.await?))
         });
         all.add(Reader, "metrics-etcd.txt", link.http_get("/metrics/etcd"));
+    }
+    for (role, name, command) in [
+        (Reader, "network", HostCommand::Network { all: true }),
+        (Reader, "disks", HostCommand::Disks),
+        (Reader, "processes", HostCommand::Processes { all: true }),
+        (Reader, "containers", HostCommand::Containers),
+        (Reader, "images", HostCommand::Images { command: None }),
+        (Operator, "check", HostCommand::Check),
+        (Operator, "usage", HostCommand::Usage),
+    ] {
+        all.add(role, format!("host/{name}.txt"), async move {
+            Ok(host::fetch_report(link, &command)
+                .await?
+                .text_with_warnings())
+        });
+    }
+    for component in STATIC_PODS {
+        for (previous, suffix) in [(false, ""), (true, "-previous")] {
+            let log = log::fetch_log(
+                link,
+                LogSelector::StaticPod {
+                    component,
+                    previous,
+                },
+                options.since_ms,
+            );
+            all.add(Operator, format!("logs/pods/{component}{suffix}.txt"), log);
+        }
     }
     if options.role >= Admin {
         let stored = config::list_generations(link).await.unwrap_or_default();

@@ -81,6 +81,8 @@ fn only_data_for_the_visible_tab_is_requested() {
     dashboard.apply_update(FeedUpdate::Unreachable(0, "off".into()), now);
     assert_eq!(dashboard.subscription_for_current_tab(), None);
     dashboard.apply_action(NavigationAction::NextTab);
+    assert_eq!(dashboard.view, DetailTab::Host);
+    dashboard.apply_action(NavigationAction::NextTab);
     assert_eq!(dashboard.view, DetailTab::Stages);
     dashboard.apply_action(NavigationAction::PreviousTab);
     assert_eq!(dashboard.view, DetailTab::Etcd);
@@ -119,4 +121,19 @@ fn log_is_loading_until_its_stream_starts_and_again_after_switching_unit() {
         !dashboard.stream_started,
         "the other unit's log is still loading"
     );
+}
+
+#[test]
+fn host_tab_ignores_a_late_response_for_another_machine() {
+    let (mut dashboard, now) = (dashboard(), Instant::now());
+    dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Host));
+    dashboard.apply_action(NavigationAction::MoveUnit(1));
+    dashboard.apply_action(NavigationAction::MoveMachine(1));
+    for (machine, text) in [(1, "cp2's disks"), (0, "cp1's disks")] {
+        dashboard.apply_update(
+            FeedUpdate::Host(TabSubscription::Host(machine, 1), text.into()),
+            now,
+        );
+    }
+    assert_eq!(dashboard.host_text.as_deref(), Some("cp2's disks"));
 }

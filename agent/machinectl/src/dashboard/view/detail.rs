@@ -1,5 +1,5 @@
-//! Draws the lower half of the dashboard: the selected machine's stages, events, logs or etcd
-//! status.
+//! Draws the lower half of the dashboard: the selected machine's stages, events, logs, etcd
+//! status or host data.
 
 use machine_plan::api_states::StageVerdict;
 use machined_proto::v1::{EtcdStatusResponse, StatusResponse};
@@ -25,6 +25,13 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, the
             "no machine with an etcd member is reachable",
             theme,
         )],
+        (DetailTab::Host, ..) => match (&dashboard.host_text, &dashboard.stream_error) {
+            (Some(text), None) => text
+                .lines()
+                .map(|line| Line::raw(line.to_owned()))
+                .collect(),
+            _ => vec![placeholder_line(dashboard, "", theme)],
+        },
         (_, Some(status), _) => {
             let stale = dashboard
                 .selected_machine()
