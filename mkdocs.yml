@@ -100,6 +100,7 @@ nav:
       - Monitor and troubleshoot:
           - operations/troubleshooting.md
           - operations/monitoring.md
+          - operations/host.md
           - operations/support.md
   - Reference:
       - config-reference.md
@@ -123,6 +124,7 @@ nav:
       - architecture/maintenance-lock.md
       - architecture/endpoint.md
       - architecture/kubelet-serving.md
+      - architecture/static-pods.md
       - threat-model.md
       - crash-matrix.md
       - decisions/README.md
