@@ -115,7 +115,7 @@ macos: setup
 outdated image=(cache / "current-image"):
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents look rollout secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents look rollout diagnostics secrets sizes.
 [group('more checks')]
 bench *parts: release
     image/bench.sh target/release/machined target/release/machinectl {{ parts }}

@@ -6,6 +6,7 @@ mod agents;
 mod balancer;
 mod boots;
 mod client;
+mod diagnostics;
 mod effort;
 mod encryption;
 mod endpoint;
@@ -58,7 +59,7 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     if settings.wants("upgrade") {
         upgrade::compare(settings, table)?;
     }
-    let parts: [(&str, Part); 8] = [
+    let parts: [(&str, Part); 9] = [
         ("join", join::compare),
         ("learner", learner::measure),
         ("load", traffic::compare),
@@ -67,6 +68,7 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         ("agents", agents::measure),
         ("look", reconcile::compare),
         ("rollout", rollout::compare),
+        ("diagnostics", diagnostics::measure),
     ];
     for (name, part) in parts {
         if settings.wants(name) {

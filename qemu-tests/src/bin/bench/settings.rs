@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 14] = [
+const PARTS: [&str; 15] = [
     "ready",
     "boot",
     "encryption",
@@ -19,6 +19,7 @@ const PARTS: [&str; 14] = [
     "agents",
     "look",
     "rollout",
+    "diagnostics",
     "secrets",
     "sizes",
 ];
