@@ -37,11 +37,12 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure without a suggested next step.
+    /// Creates a failure without a suggested next step. Private keys in the message are redacted.
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
+        let message: String = message.into();
         Self {
             kind,
-            message: message.into(),
+            message: crate::key_redaction::without_private_keys(&message),
             next: None,
             unimplemented: false,
         }

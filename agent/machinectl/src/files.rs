@@ -303,7 +303,7 @@ pub fn print_to_stderr(text: std::fmt::Arguments<'_>) {
         std::io::stderr(),
         "{}",
         printable(&crate::name::insert_program_name_and_context(
-            text.to_string()
+            crate::key_redaction::without_private_keys(&text.to_string())
         ))
     );
 }

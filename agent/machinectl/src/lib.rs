@@ -25,6 +25,7 @@ mod fetch;
 pub mod files;
 pub mod fleet;
 pub mod identity;
+pub mod key_redaction;
 pub mod kubeconfig;
 pub mod name;
 pub mod output;

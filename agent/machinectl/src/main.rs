@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use machinectl::args::examples;
 use machinectl::failure::{Failure, FailureKind};
-use machinectl::{foreign_commands, name, session, typos};
+use machinectl::{foreign_commands, key_redaction, name, session, typos};
 
 fn main() -> ExitCode {
     let cli = match examples::parse_command_line(std::env::args_os()) {
@@ -18,6 +18,11 @@ fn main() -> ExitCode {
                 typos::suggest_correction(&error, &arguments, session::is_node_in_any_context)
             });
             let Some(failure) = suggestion else {
+                if key_redaction::has_private_key(&error.to_string()) {
+                    // Unlike clap, `tell!` redacts the key.
+                    machinectl::tell!("{error}");
+                    return ExitCode::from(FailureKind::Usage as u8);
+                }
                 error.exit()
             };
             return report_failure(&failure);
