@@ -3,6 +3,7 @@
 
 mod archive;
 mod cluster;
+mod encrypted_fields;
 mod log;
 mod machine;
 mod redact;

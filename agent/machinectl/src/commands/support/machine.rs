@@ -237,7 +237,10 @@ async fn build_queries<'a>(
             all.add(
                 Admin,
                 format!("configs/generation-{number}.yaml"),
-                async move { Ok(config::fetch_config(link, number).await?.document) },
+                async move {
+                    let stored = config::fetch_config(link, number).await?;
+                    Ok(super::encrypted_fields::hide(stored.document))
+                },
             );
         }
     }
