@@ -52,7 +52,7 @@ pub use reset::{ResetArgs, WipeTarget};
 pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
 pub use rotate::{
     RecoveryKeyArgs, RotateAdvanceArgs, RotateCommand, RotateEncryptionKeyArgs, RotateKeysArgs,
-    RotateStartArgs, RotationFileArgs,
+    RotateStartArgs, RotationFileArgs, RotationStopArg,
 };
 pub use support::SupportBundleArgs;
 pub use token::{BootstrapTokenUsage, CreateTokenArgs, TokenCommand};

@@ -81,7 +81,7 @@ impl ClusterFile {
             Some(secrets) => secrets,
             None => {
                 let file = secrets_path(path, &definition).map_err(unreadable)?;
-                let hint = "create the secrets with machinectl gen secrets, or pass --secrets FILE";
+                let hint = crate::secrets_file::missing_file_hint(&file);
                 ensure_regular_file(&file).map_err(|error| {
                     unreadable(Failure::usage(error.message).with_next_step(hint))
                 })?;

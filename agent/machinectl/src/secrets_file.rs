@@ -2,9 +2,11 @@
 //! changed secrets in the same way. Decrypted text stays in memory.
 
 mod age_format;
+mod clear_fields;
 mod sops;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +16,8 @@ use machine_pki::Secret;
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;
-use crate::files;
+use crate::{command, files};
+pub use writer::SecretsWrite;
 
 /// The environment variables that name an age identity file, in order of precedence.
 const IDENTITY_VARIABLES: [&str; 2] = ["MACHINECTL_IDENTITY", "SOPS_AGE_KEY_FILE"];
@@ -23,6 +26,8 @@ const IDENTITY_VARIABLES: [&str; 2] = ["MACHINECTL_IDENTITY", "SOPS_AGE_KEY_FILE
 const MAX_STORED_BYTES: usize = 4 * 1024 * 1024;
 
 const SECRETS_FILE_HINT: &str = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
+
+const CLEAR_FIELDS_HINT: &str = "decrypt the file, and encrypt it again with a SOPS rule that selects every field (no encrypted_regex); if the file was committed or shared, treat these secrets as leaked";
 
 /// The keys with which a command decrypts and encrypts a secrets file.
 #[derive(clap::Args, Debug, Clone, Default)]
@@ -33,6 +38,9 @@ pub struct SecretsKeyArgs {
     /// Encrypt the changed secrets with age for this public key. Repeat the flag for each recipient.
     #[arg(long = "recipient", value_name = "AGE_PUBLIC_KEY")]
     pub recipients: Vec<String>,
+    /// Allow fewer --recipient keys than the age file has recipients. The others cannot decrypt the changed secrets.
+    #[arg(long, requires = "recipients")]
+    pub drop_recipients: bool,
 }
 
 impl SecretsKeyArgs {
@@ -79,6 +87,14 @@ impl DecryptedFile {
             (bytes, Storage::Age(envelope))
         } else if let Some(envelope) = sops::SopsEnvelope::detect(&stored) {
             let bytes = envelope.decrypt(path, &stored, keys)?;
+            let clear = clear_fields::find(&stored, &bytes);
+            if !clear.is_empty() {
+                crate::tell!(
+                    "warning: the SOPS file {} has these secrets in clear text: {}\n  next: {CLEAR_FIELDS_HINT}",
+                    path.display(),
+                    clear.join(", ")
+                );
+            }
             (bytes, Storage::Sops(envelope))
         } else {
             (stored, Storage::Plain)
@@ -138,7 +154,7 @@ impl SecretsFile {
     /// Returns the bytes to store for new YAML text, encrypted in the same way and for the same
     /// recipients as this file. `--recipient` sets the recipients of an age file, and selects age
     /// for secrets from standard input. Secrets that arrived encrypted never leave as clear text.
-    pub fn encode_like(&self, text: &Secret, keys: &SecretsKeyArgs) -> Result<Vec<u8>, Failure> {
+    fn encode_like(&self, text: &Secret, keys: &SecretsKeyArgs) -> Result<Vec<u8>, Failure> {
         let (path, has_recipients) = (self.path.as_path(), !keys.recipients.is_empty());
         match &self.storage {
             Storage::Age(envelope) => envelope.encrypt(path, text, keys),
@@ -160,10 +176,38 @@ impl SecretsFile {
                 {
                     return Err(round_trip_failure(path));
                 }
+                let clear = clear_fields::find(&stored, &decrypted);
+                if !clear.is_empty() {
+                    return Err(Failure::refused(format!(
+                        "cannot write new secrets: the SOPS settings of {} would leave these fields in clear text: {}",
+                        path.display(),
+                        clear.join(", ")
+                    ))
+                    .with_next_step(CLEAR_FIELDS_HINT));
+                }
                 Ok(stored)
             }
         }
     }
+}
+
+/// Returns the shell command that encrypts its input into the secrets file at `path`. The command
+/// ignores `.sops.yaml`, whose rules may not match the file or may select none of its fields.
+pub(crate) fn encrypt_command(path: &Path) -> String {
+    if path.extension().is_some_and(|extension| extension == "age") {
+        return command!("age --armor -r AGE_PUBLIC_KEY -o {}", path.display());
+    }
+    command!(
+        "sops --config /dev/null encrypt --age AGE_PUBLIC_KEY --filename-override {} > {}",
+        path.display(),
+        path.display()
+    )
+}
+
+/// Returns the next step for a cluster file whose secrets file at `path` does not exist.
+pub(crate) fn missing_file_hint(path: &Path) -> String {
+    let advice = "restore the file, or pass --secrets FILE; for a new cluster, run: machinectl gen secrets -o -";
+    format!("{advice} | {}", encrypt_command(path))
 }
 
 /// Validates the decrypted content of the secrets file at `path`.

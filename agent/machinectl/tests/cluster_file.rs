@@ -271,7 +271,7 @@ fn encryption_key_is_rotated_inside_the_encrypted_file_or_a_stream() {
     let rotated = keys(&repo.decrypt("secrets.age"));
     assert_eq!((rotated.key, rotated.previous), (Some(next), None));
     assert_eq!(
-        keys(&repo.decrypt("secrets.age.old1")).previous,
+        keys(&repo.decrypt("secrets.age.old3")).previous,
         keys(&original).key
     );
 

@@ -280,7 +280,8 @@ fn encryption_key_rotates_in_three_resumable_and_revertible_steps() {
     assert!(code == 2 && output.contains("kubectl replace"), "{output}");
     run_ok(home, &format!("{ROTATE} --rewritten"));
     assert_eq!(keys(), [after_step_2[0].clone()]);
-    assert!(read(home, "demo/secrets.yaml.old1").contains(&after_step_2[1]));
+    assert!(read(home, "demo/secrets.yaml.old1").contains(&first[0]));
+    assert!(read(home, "demo/secrets.yaml.old5").contains(&after_step_2[1]));
     let (code, _, output) = run(home, &format!("{ROTATE} --back"));
     assert!(code == 2 && output.contains("secrets.yaml.old"), "{output}");
 

@@ -165,6 +165,6 @@ fn only_its_own_rotation_changes_a_key_and_the_old_file_still_gives_the_old_key(
                 .read("cp1.yaml")
                 .contains(&cluster.key("cp1", "secrets.yaml"))
         );
-        assert_eq!(cluster.key("w1", "secrets.yaml.old2"), old);
+        assert_eq!(cluster.key("w1", "secrets.yaml.old4"), old);
     }
 }

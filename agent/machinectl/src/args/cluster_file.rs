@@ -28,7 +28,7 @@ impl ClusterFileArgs {
     pub fn keys(&self) -> SecretsKeyArgs {
         SecretsKeyArgs {
             identity: self.identity.clone(),
-            recipients: Vec::new(),
+            ..SecretsKeyArgs::default()
         }
     }
 }

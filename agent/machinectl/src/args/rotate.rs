@@ -44,7 +44,7 @@ pub enum RotateCommand {
         /// Directory with the cluster's cluster.yaml, or with its secrets.yaml and machine configs.
         #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
         folder: PathBuf,
-        /// The keys for the encrypted secrets file of a cluster.yaml.
+        /// The keys for the encrypted secrets file.
         #[command(flatten)]
         keys: SecretsKeyArgs,
     },
@@ -81,13 +81,16 @@ pub struct RotateKeysArgs {
     /// Retire the old service account key although token Secrets that it signed still exist.
     #[arg(long)]
     pub invalidate_tokens: bool,
+    /// Retire the old service account key although pods have used tokens that they should have read again. Restart those pods first.
+    #[arg(long)]
+    pub accept_stale_tokens: bool,
     /// Comma-separated workers, or nodes without an agent, that the rotation does not wait for. They lose access to the cluster.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub without: Vec<String>,
     /// Run all checks and show the passes, without changing any file or machine.
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
-    /// Maximum number of workers that restart their kubelet at the same time, as a number or a percentage. Pods keep running.
+    /// Maximum number of workers that restart their kubelet at the same time, as a number or a percentage. Pods keep running if they still match their node's labels.
     #[arg(long, value_name = "N", default_value = "25%")]
     pub max_unavailable: MaxUnavailable,
     /// Wait for this gate before each machine, as in `rollout start`. May be repeated.
@@ -110,6 +113,10 @@ pub struct RotateStartArgs {
     /// Rotate only this group of keys. By default, both are rotated, the machine API's CA first.
     #[arg(long, value_name = "KEYS")]
     pub only: Option<RotationScopeArg>,
+    /// Stop after this pass. With `trust`, print the new service account public key, so that verifiers outside the cluster can get the
+    /// key before it signs tokens. [default: issue]
+    #[arg(long, value_name = "PASS", conflicts_with = "now")]
+    pub until: Option<RotationStopArg>,
     /// The options that `rotate finish` also has.
     #[command(flatten)]
     pub rotation: RotateKeysArgs,
@@ -145,6 +152,15 @@ impl From<RotationScopeArg> for RotationScope {
             RotationScopeArg::Kubernetes => Self::Kubernetes,
         }
     }
+}
+
+/// A pass after which `rotate start` can stop.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum RotationStopArg {
+    /// Trust the old and the new keys, and still sign with the old keys.
+    Trust,
+    /// Sign with the new keys, and replace all certificates.
+    Issue,
 }
 
 /// A pass of a rotation.

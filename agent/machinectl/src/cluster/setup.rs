@@ -18,6 +18,7 @@ use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::identity::{self, ClientCertSpec};
+use crate::secrets_file::SecretsWrite;
 use crate::session;
 
 const SECRETS_FILE: &str = "secrets.yaml";
@@ -75,7 +76,7 @@ pub(super) fn create_secrets_configs_and_context(
     files::create_dirs(folder, FilePermissions::Owner)?;
     state.save(folder)?;
     let path = folder.join(SECRETS_FILE);
-    files::write_atomically(&path, text.expose().as_bytes(), FilePermissions::Owner)?;
+    SecretsWrite::plain(&path, &text)?.create()?;
     for (machine, config) in state.machines.iter().zip(&configs) {
         let path = folder.join(format!("{}.yaml", machine.name));
         files::write_atomically(&path, config.expose().as_bytes(), FilePermissions::Owner)?;

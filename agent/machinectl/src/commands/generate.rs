@@ -22,6 +22,7 @@ use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::identity;
+use crate::secrets_file::{SecretsFile, SecretsKeyArgs, SecretsWrite};
 
 /// Runs a `gen` subcommand.
 pub(super) fn run(common: &GlobalArgs, command: GenerateCommand) -> Result<(), Failure> {
@@ -60,11 +61,17 @@ fn secrets(args: &GenSecretsArgs) -> Result<(), Failure> {
         .map_err(generate_error_to_failure)?;
     machine_config::parse_secrets_file(text.expose().as_bytes())
         .map_err(|problems| Failure::refused(problems.to_string()))?;
-    ensure_secrets_unused(&args.output)?;
-    if args.force && args.output != Path::new("-") {
-        files::back_up_if_changed(&args.output, text.expose().as_bytes())?;
+    if args.output == Path::new("-") {
+        return files::print_to_stdout(text.expose());
     }
-    write_secret(&args.output, &text, args.force)
+    ensure_secrets_unused(&args.output)?;
+    let write = SecretsWrite::plain(&args.output, &text)?;
+    if args.force {
+        return write.replace();
+    }
+    write.create()?;
+    crate::tell!("wrote {}", args.output.display());
+    Ok(())
 }
 
 /// Refuses to replace a secrets file if a machine config in the same directory belongs to its
@@ -183,11 +190,11 @@ pub(super) fn load_or_generate_secrets(
     default_path: &Path,
 ) -> Result<(Option<Secret>, ClusterSecrets), Failure> {
     if let Some(path) = given {
-        return Ok((None, documents::read_secrets(path)?));
+        return Ok((None, read_secrets_for_configs(path)?));
     }
     if default_path.symlink_metadata().is_ok() {
         crate::tell!("using the existing secrets in {}", default_path.display());
-        return Ok((None, documents::read_secrets(default_path)?));
+        return Ok((None, read_secrets_for_configs(default_path)?));
     }
     let text = make::generate_secrets_yaml(SystemTime::now()).map_err(generate_error_to_failure)?;
     let secrets =
@@ -198,4 +205,16 @@ pub(super) fn load_or_generate_secrets(
         })?;
     debug_assert!(secrets.signing_ca(CaKind::Machine).is_some());
     Ok((Some(text), secrets))
+}
+
+/// Reads secrets that are copied into machine configs, and warns if that undoes their encryption.
+fn read_secrets_for_configs(path: &Path) -> Result<ClusterSecrets, Failure> {
+    let file = SecretsFile::read(path, &SecretsKeyArgs::default())?;
+    if file.is_encrypted() {
+        crate::tell!(
+            "warning: {} is encrypted, but generated machine configs contain private keys in clear text; do not commit the configs, or use a cluster file instead: machinectl gen cluster --help",
+            path.display()
+        );
+    }
+    Ok(file.secrets)
 }

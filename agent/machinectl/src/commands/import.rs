@@ -23,6 +23,7 @@ use crate::command;
 use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::secrets_file::SecretsWrite;
 
 /// Runs an `import` subcommand.
 pub(super) fn run(command: ImportCommand) -> Result<(), Failure> {
@@ -150,12 +151,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     )?;
     files::create_dirs(&folder, FilePermissions::Owner)?;
     if let Some(text) = &text {
-        files::write_if_absent_or_forced(
-            &secrets_path,
-            text.expose().as_bytes(),
-            FilePermissions::Owner,
-            false,
-        )?;
+        SecretsWrite::plain(&secrets_path, text)?.create()?;
         crate::tell!(
             "wrote {} (keep it safe: it gives full control of the cluster)",
             secrets_path.display()

@@ -16,7 +16,7 @@ use crate::args::RecoveryKeyArgs;
 use crate::documents::{self, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
+use crate::secrets_file::{SecretsFile, SecretsKeyArgs, SecretsWrite};
 use crate::{cluster_file, command};
 
 /// Prints a machine's recovery key on standard output, and its ID on standard error.
@@ -66,6 +66,15 @@ fn generate_recovery_secret() -> Result<Secret, Failure> {
         .map_err(|error| Failure::failed(format!("cannot generate a new recovery secret: {error}")))
 }
 
+fn write_recovery_secret(
+    file: &SecretsFile,
+    secret: Secret,
+    keys: &SecretsKeyArgs,
+) -> Result<(), Failure> {
+    let text = text_with_fields(&file.path, &file.text, cluster_fields(secret))?;
+    SecretsWrite::like(file, &file.path, &text, keys)?.replace()
+}
+
 /// Gives the secrets of a cluster file a new recovery secret, from which `apply` derives the keys.
 pub(super) fn rotate_secret_of_cluster_file(
     path: &Path,
@@ -73,14 +82,9 @@ pub(super) fn rotate_secret_of_cluster_file(
 ) -> Result<(), Failure> {
     let definition = cluster_file::read_definition(path, keys)?;
     let file = SecretsFile::read(&cluster_file::secrets_path(path, &definition)?, keys)?;
-    let fields = cluster_fields(generate_recovery_secret()?);
-    let text = text_with_fields(&file.path, &file.text, fields)?;
-    let stored = zeroize::Zeroizing::new(file.encode_like(&text, keys)?);
-    files::back_up_if_changed(&file.path, &stored)?;
-    files::write_atomically(&file.path, &stored, FilePermissions::Owner)?;
+    write_recovery_secret(&file, generate_recovery_secret()?, keys)?;
     crate::tell!(
-        "wrote {}; keep the previous file, because a machine has its previous key until its config is applied",
-        file.path.display()
+        "keep the previous secrets file, because a machine has its previous key until its config is applied"
     );
     crate::tell!(
         "next: {}",
@@ -90,32 +94,27 @@ pub(super) fn rotate_secret_of_cluster_file(
 }
 
 /// Gives the cluster in `folder` a new recovery secret, and its encrypted machines new keys.
-pub(super) fn rotate_recovery_keys(folder: &Path) -> Result<(), Failure> {
+pub(super) fn rotate_recovery_keys(folder: &Path, keys: &SecretsKeyArgs) -> Result<(), Failure> {
     let secrets_path = folder.join("secrets.yaml");
-    let secrets = documents::read_secrets(&secrets_path)?;
-    let id = cluster_id_from_machine_ca(&secrets).unwrap_or_default();
+    let file = SecretsFile::read(&secrets_path, keys)?;
+    let id = cluster_id_from_machine_ca(&file.secrets).unwrap_or_default();
     let machines: Vec<_> = checks::read_valid_configs_in_dir(folder)
         .filter(|(_, bundle)| bundle.config.cluster_id() == id && bundle.config.encrypts_disks())
         .collect();
     refuse_invalid_encrypted_configs(folder)?;
     if machines.is_empty() {
-        let message = format!(
-            "{} has no valid config with machine.encryption for this cluster",
+        crate::tell!(
+            "note: {} has no config with machine.encryption for this cluster, so only the secrets file changes",
             folder.display()
-        );
-        return Err(
-            Failure::usage(message).with_next_step("specify the directory that `gen config` wrote")
         );
     }
     // The secrets file is written first, so a config with another key means that the previous run
     // was interrupted.
-    let mut edits = edit_outdated_configs(&machines, &cluster_recovery_secret(&secrets)?)?;
+    let mut edits = edit_outdated_configs(&machines, &cluster_recovery_secret(&file.secrets)?)?;
     if edits.is_empty() {
         let secret = generate_recovery_secret()?;
         edits = edit_outdated_configs(&machines, &secret)?;
-        let text = read_with_fields(&secrets_path, cluster_fields(secret))?;
-        files::back_up_if_changed(&secrets_path, text.expose().as_bytes())?;
-        edits.insert(0, (&secrets_path, text));
+        write_recovery_secret(&file, secret, keys)?;
     } else {
         crate::tell!(
             "finishing the previous rotation, which did not reach all configs; the recovery secret is not replaced again"

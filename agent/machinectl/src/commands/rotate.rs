@@ -1,7 +1,6 @@
 //! The `rotate encryption-key` command, which rotates the key that encrypts Kubernetes Secrets in
 //! etcd. Each run edits the local secrets and configs for one step.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use machine_config::generate::{
@@ -9,14 +8,13 @@ use machine_config::generate::{
 };
 use machine_config::{ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
-use zeroize::Zeroizing;
 
 use super::generate::checks;
 use crate::args::{GlobalArgs, RotateCommand, RotateEncryptionKeyArgs};
 use crate::documents::differs_only_by_secrets_change;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
+use crate::secrets_file::{SecretsFile, SecretsKeyArgs, SecretsWrite};
 use crate::{cluster_file, command};
 
 /// The command that rewrites every Secret unchanged, so that the API server re-encrypts it with the
@@ -32,7 +30,7 @@ pub(super) async fn run(common: &GlobalArgs, command: &RotateCommand) -> Result<
         RotateCommand::EncryptionKey(args) => rotate_encryption_key(args),
         RotateCommand::RecoveryKey { folder, keys } => match cluster_file::find_in_dir(folder) {
             Some(path) => super::recovery_key::rotate_secret_of_cluster_file(&path, keys),
-            None => super::recovery_key::rotate_recovery_keys(folder),
+            None => super::recovery_key::rotate_recovery_keys(folder, keys),
         },
     }
 }
@@ -126,16 +124,11 @@ fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> 
         })?;
         (Some(step), keys)
     };
-    if step == Some(KeyRotationStep::RemoveOldKey) {
-        if !args.rewritten {
-            return Err(Failure::usage(
-                "the final step removes the old encryption key: any Secret that has not been rewritten with the new key would become unreadable",
-            )
-            .with_next_step(format!("{REWRITE_SECRETS_COMMAND}\n  then: {rotate_command} --rewritten")));
-        }
-        if !file.is_stdin() {
-            files::back_up_if_changed(&secrets_path, &[])?;
-        }
+    if step == Some(KeyRotationStep::RemoveOldKey) && !args.rewritten {
+        return Err(Failure::usage(
+            "the final step removes the old encryption key: any Secret that has not been rewritten with the new key would become unreadable",
+        )
+        .with_next_step(format!("{REWRITE_SECRETS_COMMAND}\n  then: {rotate_command} --rewritten")));
     }
     write_all(&keys)?;
     let (done, then) = match step {
@@ -264,32 +257,17 @@ fn write_keys<'a>(
     keys: &EncryptionKeys,
 ) -> Result<(), Failure> {
     let mut edits = Vec::new();
-    if let Some((file, key_args)) = secrets {
-        let text = text_with_keys(&file.path, &file.text, keys)?;
-        edits.push((
-            file.path.as_path(),
-            Zeroizing::new(file.encode_like(&text, key_args)?),
-        ));
-    }
     for path in configs {
         let text = text_with_keys(path, &Secret::new(files::read_text(path)?), keys)?;
-        edits.push((path, Zeroizing::new(text.expose().as_bytes().to_vec())));
+        edits.push((path, text));
     }
-    for (path, bytes) in edits {
-        if path == Path::new("-") {
-            let mut out = std::io::stdout().lock();
-            out.write_all(&bytes)
-                .and_then(|()| out.flush())
-                .map_err(|error| {
-                    let why = files::describe_io_error(&error);
-                    Failure::failed(format!(
-                        "cannot write the new secrets to standard output: {why}"
-                    ))
-                })?;
-        } else {
-            files::write_atomically(path, &bytes, FilePermissions::Owner)?;
-            crate::tell!("wrote {}", path.display());
-        }
+    if let Some((file, key_args)) = secrets {
+        let text = text_with_keys(&file.path, &file.text, keys)?;
+        SecretsWrite::like(file, &file.path, &text, key_args)?.replace()?;
+    }
+    for (path, text) in edits {
+        files::write_atomically(path, text.expose().as_bytes(), FilePermissions::Owner)?;
+        crate::tell!("wrote {}", path.display());
     }
     Ok(())
 }

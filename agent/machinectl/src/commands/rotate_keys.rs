@@ -5,6 +5,7 @@
 //! in the cluster then carries out the passes. Every command may be interrupted and repeated.
 
 mod cluster;
+mod decisions;
 mod finish;
 mod local_files;
 
@@ -16,20 +17,26 @@ use crate::args::{GlobalArgs, OutputFormat, RotateAdvanceArgs, RotateKeysArgs, R
 use crate::failure::Failure;
 use crate::files;
 use cluster::{KeyHolder, RotatingCluster, RotationGoals};
+use decisions::{KeySource, SavedKeys};
 use local_files::RotationFiles;
 pub(super) use local_files::{check_keys_of_new_machine, next_secrets_path};
 
 /// Runs `rotate start`.
 pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result<(), Failure> {
+    let last_pass = decisions::last_pass(args.rotation.now, args.until);
     let (only, args) = (args.only.map(RotationScope::from), &args.rotation);
     let mut local = RotationFiles::read(&args.files)?;
-    let is_new = local.generate_keys_if_missing(only, args.now)?;
-    let mut cluster = RotatingCluster::new(common, &local)?;
-    let last_pass = if args.now {
-        RotationPass::Forget
+    let is_new = Box::pin(choose_keys(common, &local, args)).await? == KeySource::Generated;
+    if is_new {
+        local.generate_keys(only)?;
     } else {
-        RotationPass::Issue
-    };
+        local.check_scope(only)?;
+        crate::tell!(
+            "continuing the rotation to the keys in {}",
+            local.next_path.display()
+        );
+    }
+    let mut cluster = RotatingCluster::new(common, &local)?;
     let scopes = local.scopes();
     let mut goals: RotationGoals = scopes.iter().map(|scope| (*scope, last_pass)).collect();
     let planned = cluster.preflight(&goals, args, is_new).await?;
@@ -46,7 +53,7 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
         .await?;
     if args.now {
         finish::report_what_breaks(&cluster, &holders, &local, args).await?;
-    } else if !may_issue(&cluster, &holders, &local).await? {
+    } else if last_pass == RotationPass::Issue && !may_issue(&cluster, &holders, &local).await? {
         goals.insert(RotationScope::Kubernetes, RotationPass::Trust);
     }
     if args.dry_run {
@@ -56,8 +63,19 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
     if is_new {
         local.save_new_keys()?;
     }
+    local.print_fingerprints();
     if args.now {
-        return Box::pin(start_and_finish(cluster, &holders, &local, args)).await;
+        let outcome = Box::pin(start_and_finish(cluster, &holders, &local, args)).await;
+        if !is_new {
+            crate::tell!(
+                "warning: this run generated no keys: it continued the rotation to the keys in {}. If that file may have leaked too, a second rotation is needed: run this command again when the rollout is done",
+                local.next_path.display()
+            );
+        }
+        return outcome;
+    }
+    if last_pass == RotationPass::Trust {
+        print_steps_after_trust(&local)?;
     }
     let rollout = cluster
         .stage_and_start(&holders, &local, &goals, args)
@@ -66,6 +84,51 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
     control_planes
         .follow_and_print(rollout, args.follow, OutputFormat::Table)
         .await
+}
+
+/// Queries the machines to find out whether saved keys belong to an unfinished rotation.
+async fn choose_keys(
+    common: &GlobalArgs,
+    local: &RotationFiles<'_>,
+    args: &RotateKeysArgs,
+) -> Result<KeySource, Failure> {
+    let scopes = local.scopes();
+    if !local.has_saved_keys() || scopes.is_empty() {
+        return Ok(KeySource::Generated);
+    }
+    let mut cluster = RotatingCluster::new(common, local)?;
+    // This dry run only lists the machines. The preflight checks for new keys cover the workers.
+    let goals: RotationGoals = scopes
+        .iter()
+        .map(|scope| (*scope, RotationPass::Trust))
+        .collect();
+    let planned = cluster.preflight(&goals, args, false).await?;
+    let holders = cluster.key_holders(&planned, local)?;
+    let mut slowest_pass = RotationPass::Forget;
+    for scope in scopes {
+        let (pass, _) = cluster.slowest_progress(&holders, local, scope).await?;
+        slowest_pass = slowest_pass.min(pass);
+    }
+    let saved = SavedKeys {
+        in_secrets_file: local.secrets_file_has_new_keys(),
+        slowest_pass,
+    };
+    decisions::choose_keys(saved, args.now, &local.next_path)
+}
+
+/// Prints the new service account public key on standard output, and how to continue.
+fn print_steps_after_trust(local: &RotationFiles<'_>) -> Result<(), Failure> {
+    let key = local
+        .new_secrets()
+        .signing_key(SigningKeyKind::ServiceAccount);
+    if let Some(key) = key.filter(|_| local.scopes().contains(&RotationScope::Kubernetes)) {
+        crate::tell!("add this service account public key to every verifier outside the cluster:");
+        files::print_to_stdout(&format!("{}\n", key.public.trim_end()))?;
+    }
+    crate::tell!(
+        "note: this run ends after the trust pass; to continue, run this command without --until"
+    );
+    Ok(())
 }
 
 /// Rotates without a pause. Only a context from the new machine CA may approve the forget pass, so
@@ -141,6 +204,7 @@ pub(super) async fn finish(common: &GlobalArgs, args: &RotateKeysArgs) -> Result
     // Report the token Secrets first, because the operator can renew them during the wait.
     finish::report_what_breaks(&cluster, &holders, &local, args).await?;
     finish::refuse_if_too_early(wait)?;
+    local.print_fingerprints();
     if args.dry_run {
         local.edited_files()?;
         return files::print_to_stdout(&display::format_dry_run(&planned, &[]));

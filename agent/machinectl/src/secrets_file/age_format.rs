@@ -1,5 +1,6 @@
 //! Decrypts and encrypts age files in memory, in the binary and the armored format.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::path::Path;
 
@@ -103,10 +104,17 @@ impl AgeEnvelope {
         match decrypt_with_any(path, &without_armor(path, &stored)?, &identities)? {
             Some((bytes, _)) if *bytes == text.expose().as_bytes() => {}
             Some(_) => return Err(super::round_trip_failure(path)),
-            None => crate::tell!(
-                "warning: no key in {} is among the --recipient keys, so that file cannot decrypt the new secrets",
-                identity_file.display()
-            ),
+            None => {
+                return Err(Failure::usage(format!(
+                    "you could not decrypt the new secrets for {}: no key in {} is among the --recipient keys",
+                    path.display(),
+                    identity_file.display()
+                ))
+                .with_next_step(crate::command!(
+                    "nothing was changed; pass your own public key as a --recipient. Print it with: age-keygen -y {}",
+                    identity_file.display()
+                )));
+            }
         }
         Ok(stored)
     }
@@ -117,11 +125,18 @@ impl AgeEnvelope {
         keys: &SecretsKeyArgs,
     ) -> Result<Vec<Box<dyn Recipient + Send>>, Failure> {
         if !keys.recipients.is_empty() {
-            return keys
-                .recipients
-                .iter()
-                .map(|key| parse_recipient(key))
-                .collect();
+            let given = keys.recipients.iter();
+            let distinct: BTreeSet<_> = given.map(|key| key.trim().to_lowercase()).collect();
+            if distinct.len() < self.recipient_count && !keys.drop_recipients {
+                return Err(Failure::usage(format!(
+                    "cannot encrypt {} again: the file has {} recipients, but --recipient names only {}",
+                    path.display(),
+                    self.recipient_count,
+                    distinct.len()
+                ))
+                .with_next_step("pass --recipient once for each recipient, or add --drop-recipients"));
+            }
+            return distinct.iter().map(|key| parse_recipient(key)).collect();
         }
         let own_key = self.identity.as_ref().filter(|_| self.recipient_count == 1);
         let own_key = own_key
@@ -159,6 +174,12 @@ fn parse_recipient(text: &str) -> Result<Box<dyn Recipient + Send>, Failure> {
 /// Returns each private key of an identity file separately, so that the caller can tell which key
 /// decrypts a file.
 fn read_identities(path: &Path) -> Result<Vec<Secret>, Failure> {
+    if crate::key_redaction::has_private_key(&path.to_string_lossy()) {
+        return Err(Failure::usage(
+            "--identity, MACHINECTL_IDENTITY or SOPS_AGE_KEY_FILE holds a private key instead of a file name",
+        )
+        .with_next_step("save the key in a file, and specify that file's name"));
+    }
     let text = files::read_text(path).map_err(|failure| failure.with_next_step(IDENTITY_HINT))?;
     let text = Secret::new(text);
     let lines = text.expose().lines().map(str::trim);

@@ -42,7 +42,7 @@ impl Fixture {
         Key {
             args: SecretsKeyArgs {
                 identity: Some(self.write(name, line)),
-                recipients: Vec::new(),
+                ..SecretsKeyArgs::default()
             },
             public: key.to_public().to_string(),
         }
@@ -84,7 +84,7 @@ fn age_file_with_one_recipient_is_encrypted_again_only_for_that_recipient() {
         [&other, &own].map(|key| std::fs::read(key.args.identity.as_ref().unwrap()).unwrap());
     let both = SecretsKeyArgs {
         identity: Some(fixture.write("both", both.concat())),
-        recipients: Vec::new(),
+        ..SecretsKeyArgs::default()
     };
     let file = SecretsFile::read(&fixture.age_file(&[&own]), &both).unwrap();
     assert!(file.is_encrypted() && file.text == fixture.text);
@@ -106,6 +106,56 @@ fn age_file_with_two_recipients_needs_their_public_keys() {
     let path = fixture.write("new", file.encode_like(&fixture.text, &own.args).unwrap());
     let read = SecretsFile::read(&path, &other.args).unwrap();
     assert_eq!(read.secrets, file.secrets);
+}
+
+#[test]
+fn operator_is_never_locked_out_and_recipients_are_dropped_only_on_request() {
+    let fixture = Fixture::new();
+    let (own, other) = (fixture.key("own"), fixture.key("other"));
+    let file = SecretsFile::read(&fixture.age_file(&[&own, &other]), &own.args).unwrap();
+    let refusal = |recipients: &[&Key], drop_recipients: bool| {
+        let args = SecretsKeyArgs {
+            identity: own.args.identity.clone(),
+            recipients: recipients.iter().map(|key| key.public.clone()).collect(),
+            drop_recipients,
+        };
+        let write = SecretsWrite::like(&file, &file.path, &file.text, &args);
+        write.err().map(|failure| failure.message)
+    };
+    assert!(
+        refusal(&[&other], true)
+            .unwrap()
+            .contains("could not decrypt")
+    );
+    assert!(
+        refusal(&[&own, &own], false)
+            .unwrap()
+            .contains("names only 1")
+    );
+    assert_eq!(refusal(&[&own], true), None);
+}
+
+#[test]
+fn encrypted_file_is_not_replaced_with_clear_text() {
+    let fixture = Fixture::new();
+    let path = fixture.age_file(&[&fixture.key("key")]);
+    assert!(SecretsWrite::plain(&path, &fixture.text).is_err());
+}
+
+#[test]
+fn clear_secrets_are_found_and_certificates_are_not() {
+    let text = new_secrets();
+    let bytes = text.expose().as_bytes();
+    let fields = clear_fields::find(bytes, bytes).join(" ");
+    for field in [
+        "machineCA.key",
+        "bootstrapToken",
+        "encryptionKey",
+        "diskRecoverySecret",
+    ] {
+        assert!(fields.contains(field), "{field}: {fields}");
+    }
+    assert!(!fields.contains("certificate"), "{fields}");
 }
 
 #[test]
@@ -181,6 +231,43 @@ mod real {
     }
 
     #[test]
+    fn sops_rule_that_leaves_a_secret_in_clear_text_blocks_writing() {
+        let fixture = Fixture::new();
+        let key = fixture.key("key");
+        let plain = fixture.write("a.yaml", fixture.text.expose());
+        for rule in ["^(data|stringData)$", "^key$"] {
+            let mut sops = Command::new("sops");
+            sops.args(["--encrypt", "--age", &key.public, "--encrypted-regex", rule]);
+            let path = fixture.write("encrypted", output(sops.arg(&plain)));
+            let file = SecretsFile::read(&path, &key.args).unwrap();
+            let refused = file.encode_like(&file.text, &key.args).unwrap_err();
+            assert!(refused.message.contains("encryptionKey"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn suggested_command_encrypts_every_key_whatever_the_sops_rules_are() {
+        let fixture = Fixture::new();
+        let key = fixture.key("key");
+        fixture.write("plain", fixture.text.expose());
+        let rules = "creation_rules: [{path_regex: sops.yaml$, encrypted_regex: ^data$}]";
+        fixture.write(".sops.yaml", rules);
+        for name in ["secrets.sops.yaml", "other.yaml", "secrets.age"] {
+            let line = encrypt_command(Path::new(name)).replace("AGE_PUBLIC_KEY", &key.public);
+            let mut shell = Command::new("sh");
+            shell.arg("-c").arg(format!("cat plain | {line}"));
+            output(shell.current_dir(fixture.dir.path()));
+            let path = fixture.dir.path().join(name);
+            assert!(SecretsFile::read(&path, &key.args).unwrap().is_encrypted());
+            assert!(
+                !std::fs::read_to_string(path)
+                    .unwrap()
+                    .contains("PRIVATE KEY")
+            );
+        }
+    }
+
+    #[test]
     fn sops_file_keeps_its_key_groups() {
         let fixture = Fixture::new();
         let keys = ["a", "b", "c"].map(|name| fixture.key(name));
@@ -200,7 +287,7 @@ mod real {
             let both = [read(&keys[first]), read(&keys[first + 1])].concat();
             SecretsKeyArgs {
                 identity: Some(fixture.write(&format!("pair{first}"), both)),
-                recipients: Vec::new(),
+                ..SecretsKeyArgs::default()
             }
         };
         let file = SecretsFile::read(&path, &pair(0)).unwrap();

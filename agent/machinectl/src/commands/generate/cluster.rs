@@ -65,8 +65,8 @@ fn print_next_steps(args: &GenClusterArgs) {
             Some(folder) => command!("cat {}", folder.join("secrets.yaml").display()),
             None => "machinectl gen secrets -o -".to_owned(),
         };
-        let encrypt = "sops encrypt --age AGE_PUBLIC_KEY --filename-override secrets.yaml";
-        steps.push(command!("{source} | {encrypt} > {}", secrets.display()));
+        let encrypt = crate::secrets_file::encrypt_command(&secrets);
+        steps.push(format!("{source} | {encrypt}"));
     }
     steps.push(match args.from {
         Some(_) => command!("machinectl diff -f {}", args.output.display()),

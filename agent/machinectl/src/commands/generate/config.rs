@@ -21,6 +21,7 @@ use crate::args::GenConfigArgs;
 use crate::command;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::secrets_file::SecretsWrite;
 use crate::target::{ContextNode, Target};
 
 /// The machines named on the `gen config` command line.
@@ -246,12 +247,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     };
     files::create_dirs(&folder, FilePermissions::Owner)?;
     if let Some(text) = text {
-        files::write_if_absent_or_forced(
-            &secrets_path,
-            text.expose().as_bytes(),
-            FilePermissions::Owner,
-            false,
-        )?;
+        SecretsWrite::plain(&secrets_path, &text)?.create()?;
         crate::tell!(
             "wrote {} (keep it safe: it gives full control of the cluster)",
             secrets_path.display()

@@ -86,8 +86,17 @@ impl RotatingCluster {
         Ok(true)
     }
 
+    /// Connects to a machine that has a config. An enrolment bundle or a seed has a certificate for the
+    /// same name, and its holder must not receive the new keys.
     async fn connect(&self, target: &Target) -> Result<ApiConnection, Failure> {
-        self.control_planes.session.connect(target).await
+        let link = self.control_planes.session.connect(target).await?;
+        if link.is_configured() {
+            return Ok(link);
+        }
+        Err(Failure::refused(format!(
+            "cannot rotate the keys of {target}: the machine at that address has no config"
+        ))
+        .with_next_step("check the address; if the machine was reset, configure it or remove it from the cluster first"))
     }
 
     /// Runs the rollout's preflight checks, and returns the rollout that would start. `new_keys` is

@@ -6,6 +6,7 @@ use machine_config::RotationScope;
 use machine_plan::key_rotation::RotationPass;
 
 use super::cluster::{KeyHolder, RotatingCluster, RotationGoals};
+use super::decisions;
 use super::local_files::RotationFiles;
 use crate::args::{OutputFormat, RotateKeysArgs};
 use crate::failure::Failure;
@@ -65,8 +66,8 @@ pub(super) fn refuse_if_too_early(wait: Duration) -> Result<(), Failure> {
     )))
 }
 
-/// Prints which credentials stop working. Fails if token Secrets are among them, unless a flag
-/// accepts that.
+/// Prints which credentials stop working. Fails if token Secrets or stale tokens are among them,
+/// unless a flag accepts that.
 pub(super) async fn report_what_breaks(
     cluster: &RotatingCluster,
     holders: &[KeyHolder],
@@ -80,9 +81,9 @@ pub(super) async fn report_what_breaks(
     if scopes.contains(&RotationScope::Kubernetes) {
         broken.push("kubeconfigs and etcd client certificates from the old CAs".to_owned());
         if args.now {
-            broken.push("the service account tokens of running pods, until their kubelets have replaced the tokens or you restart the pods".to_owned());
+            broken.push("the service account tokens of running pods, until their kubelets have replaced the tokens or you restart the pods; restart network DaemonSets such as Multus or Calico first".to_owned());
         }
-        let impact = cluster.impact(holders, local, false).await?;
+        let impact = cluster.impact(holders, local, !args.now).await?;
         if impact.stale_token_requests > 0 {
             broken.push(format!(
                 "pods that never read their token again: serviceaccount_stale_tokens_total is {}",
@@ -105,6 +106,12 @@ pub(super) async fn report_what_breaks(
             .with_next_step(format!(
                 "renew each token and give it to its users, or add --invalidate-tokens; to renew a token: {RENEW_TOKEN_COMMAND}"
             )));
+        }
+        let (pods, is_accepted) = (impact.old_pods, args.now || args.accept_stale_tokens);
+        decisions::check_stale_tokens(impact.stale_token_requests, &pods, pass, is_accepted)?;
+        // A CNI plugin uses its token only when a pod starts, so a count of zero proves nothing.
+        if pass == RotationPass::Issue && !pods.is_empty() {
+            crate::tell!("note: {}", decisions::describe_old_pods(&pods));
         }
         broken.extend(
             secrets
@@ -145,7 +152,7 @@ pub(super) async fn retire_old_keys(
         contexts.save()?;
         crate::tell!("wrote context {name} to {}", contexts.path().display());
     }
-    local.write_edited_files(edits)?;
+    edits.write()?;
     let rollout = cluster
         .stage_and_start(holders, local, &goals, args)
         .await?;

@@ -17,17 +17,36 @@ use crate::commands::generate::checks;
 use crate::documents::{ConfigDocument, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::secrets_file::SecretsFile;
+use crate::secrets_file::{SecretsFile, SecretsWrite};
 use crate::{cluster_file, command};
 
-/// A file's path, and its new content.
-pub(super) type FileEdit = (PathBuf, Vec<u8>);
+/// The new content of the files that still have an old key.
+pub(super) struct FileEdits {
+    secrets: Option<SecretsWrite>,
+    configs: Vec<(PathBuf, Secret)>,
+}
+
+impl FileEdits {
+    /// Writes the secrets file, and then the configs.
+    pub fn write(self) -> Result<(), Failure> {
+        if let Some(secrets) = self.secrets {
+            secrets.replace()?;
+        }
+        for (path, text) in self.configs {
+            files::write_atomically(&path, text.expose().as_bytes(), FilePermissions::Owner)?;
+            crate::tell!("wrote {}", path.display());
+        }
+        Ok(())
+    }
+}
 
 /// The secrets and configs of the cluster whose keys are rotated.
 pub(super) struct RotationFiles<'a> {
     args: &'a RotationFileArgs,
     current: SecretsFile,
-    next_path: PathBuf,
+    pub next_path: PathBuf,
+    /// The file that was at `next_path` when the command started.
+    saved: Option<Box<SecretsFile>>,
     /// The secrets with the new keys, until `rotate finish` has moved those keys to `current`.
     next: Option<ClusterSecrets>,
     configs: Vec<(PathBuf, ConfigBundle)>,
@@ -66,7 +85,8 @@ impl<'a> RotationFiles<'a> {
         let files = Self {
             args,
             configs: configs.collect(),
-            next: next.map(|file| file.secrets),
+            next: next.as_ref().map(|file| file.secrets.clone()),
+            saved: next.map(Box::new),
             next_path,
             current,
             definition,
@@ -132,47 +152,63 @@ impl<'a> RotationFiles<'a> {
         )))
     }
 
-    /// Generates new keys in memory, unless an earlier run has saved some. Returns whether it did.
-    /// `also_finishes` is set if the command may continue a rotation that is being finished.
-    pub fn generate_keys_if_missing(
-        &mut self,
-        only: Option<RotationScope>,
-        also_finishes: bool,
-    ) -> Result<bool, Failure> {
-        let path = self.next_path.display();
-        match (&self.next, only) {
-            (None, _) => {}
-            (Some(next), _) if next.keys_retired_in(&self.current.secrets).is_empty() => {
-                if also_finishes {
-                    return Ok(false);
-                }
-                return Err(Failure::refused(format!(
-                    "the secrets file already has the keys in {path}: the last rotation is being finished"
+    /// Whether an earlier run has left a file with next secrets.
+    pub fn has_saved_keys(&self) -> bool {
+        self.saved.is_some()
+    }
+
+    pub fn secrets_file_has_new_keys(&self) -> bool {
+        self.new_secrets()
+            .keys_retired_in(&self.current.secrets)
+            .is_empty()
+    }
+
+    /// Fails if `--only` selects other keys than the rotation that is continued.
+    pub fn check_scope(&self, only: Option<RotationScope>) -> Result<(), Failure> {
+        match only {
+            Some(only) if !self.secrets_file_has_new_keys() && self.scopes() != [only] => {
+                Err(Failure::usage(format!(
+                    "--only {} does not match the rotation that {} belongs to",
+                    only.as_str(),
+                    self.next_path.display()
                 ))
-                .with_next_step("run machinectl rotate finish; if that has succeeded already, delete the file"));
+                .with_next_step("omit --only to continue that rotation"))
             }
-            (Some(_), Some(only)) if self.scopes() != [only] => {
-                return Err(Failure::usage(format!(
-                    "--only {} does not match the rotation that {path} belongs to",
-                    only.as_str()
-                ))
-                .with_next_step("omit --only to continue that rotation"));
-            }
-            (Some(_), _) => {
-                crate::tell!("continuing the rotation to the keys in {path}");
-                return Ok(false);
+            _ => Ok(()),
+        }
+    }
+
+    /// Prints the fingerprints of each key that the secrets file has yet to replace, and of its successor.
+    pub fn print_fingerprints(&self) {
+        let (old, new) = (self.current_secrets(), self.new_secrets());
+        for kind in new.keys_retired_in(old) {
+            if let Some((old, new)) = old.signing_key(kind).zip(new.signing_key(kind)) {
+                crate::tell!(
+                    "{} public key, SHA-256:\n  old: {}\n  new: {}",
+                    kind.field_name(),
+                    old.fingerprint(),
+                    new.fingerprint()
+                );
             }
         }
+    }
+
+    /// Generates new keys in memory, in place of any saved keys.
+    pub fn generate_keys(&mut self, only: Option<RotationScope>) -> Result<(), Failure> {
         let scopes = only.map_or(RotationScope::ALL.to_vec(), |only| vec![only]);
         let next = generate_successor_secrets(&self.current.secrets, &scopes, SystemTime::now());
         self.next = Some(next.map_err(|error| generate_failure(&error))?);
         // Fail now if `rotate finish` could not edit a file later.
-        self.edited_files().map(|_| true)
+        self.edited_files().map(drop)
     }
 
     pub fn save_new_keys(&self) -> Result<(), Failure> {
-        let content = self.secrets_file_with_new_keys()?;
-        files::write_if_absent_or_forced(&self.next_path, &content, FilePermissions::Owner, false)?;
+        let write = self.secrets_file_with_new_keys(&self.next_path)?;
+        if self.has_saved_keys() {
+            write.replace()?;
+        } else {
+            write.create()?;
+        }
         crate::tell!(
             "wrote the new keys to {}; keep this file as safe as the secrets, because the rotation cannot be finished without it",
             self.next_path.display()
@@ -192,10 +228,13 @@ impl<'a> RotationFiles<'a> {
     }
 
     /// The current secrets supply every other field, because they may have changed since `rotate start`.
-    fn secrets_file_with_new_keys(&self) -> Result<Vec<u8>, Failure> {
+    fn secrets_file_with_new_keys(&self, path: &Path) -> Result<SecretsWrite, Failure> {
         let current = &self.current;
         let text = self.text_with_new_keys(&current.path, &current.text, &current.secrets, None)?;
-        current.encode_like(&text, &self.args.keys)
+        // With secrets from standard input, only the saved file shows how the keys are encrypted.
+        let saved = self.saved.as_deref();
+        let model = saved.filter(|saved| current.is_stdin() && saved.is_encrypted());
+        SecretsWrite::like(model.unwrap_or(current), path, &text, &self.args.keys)
     }
 
     fn text_with_new_keys(
@@ -222,39 +261,30 @@ impl<'a> RotationFiles<'a> {
         .with_next_step("start each top-level field of that document on a line of its own"))
     }
 
-    /// Returns the new content of each file that still has an old key, the secrets file first.
+    /// Returns the new content of each file that still has an old key.
     /// Secrets from standard input go to the next secrets' file instead.
-    pub fn edited_files(&self) -> Result<Vec<FileEdit>, Failure> {
+    pub fn edited_files(&self) -> Result<FileEdits, Failure> {
         let is_outdated = |own| !self.new_secrets().keys_retired_in(own).is_empty();
-        let mut edits = Vec::new();
+        let mut edits = FileEdits {
+            secrets: None,
+            configs: Vec::new(),
+        };
         if is_outdated(&self.current.secrets) {
             let path = if self.current.is_stdin() {
                 &self.next_path
             } else {
                 &self.current.path
             };
-            edits.push((path.clone(), self.secrets_file_with_new_keys()?));
+            edits.secrets = Some(self.secrets_file_with_new_keys(path)?);
         }
         for (path, bundle) in &self.configs {
             if let Some(own) = bundle.secrets.as_ref().filter(|own| is_outdated(own)) {
                 let text = Secret::new(files::read_text(path)?);
                 let text = self.text_with_new_keys(path, &text, own, Some(&bundle.config))?;
-                edits.push((path.clone(), text.expose().as_bytes().to_vec()));
+                edits.configs.push((path.clone(), text));
             }
         }
         Ok(edits)
-    }
-
-    pub fn write_edited_files(&self, edits: Vec<FileEdit>) -> Result<(), Failure> {
-        for (path, content) in edits {
-            let content = zeroize::Zeroizing::new(content);
-            if path == self.current.path {
-                files::back_up_if_changed(&path, &content)?;
-            }
-            files::write_atomically(&path, &content, FilePermissions::Owner)?;
-            crate::tell!("wrote {}", path.display());
-        }
-        Ok(())
     }
 
     /// Removes the next secrets' file, unless it is the only copy of the new keys.
@@ -265,7 +295,7 @@ impl<'a> RotationFiles<'a> {
         }
         if self.current.is_stdin() {
             crate::tell!(
-                "replace your stored secrets with the content of {path}, and then delete that file"
+                "replace your stored secrets with the content of {path}, and then delete that file and its .oldN backups"
             );
             return Ok(());
         }
