@@ -191,7 +191,12 @@ fn planned_rotation_waits_for_tokens_gives_up_a_worker_and_cannot_be_undone() ->
     succeeds(rotate(&cluster, "start", &["--dry-run"])?)?;
     ensure!(!cluster.home().join("demo/secrets.next.yaml").exists());
     cluster.cut_power("w2")?;
-    succeeds(rotate(&cluster, "start", &[])?)?;
+    let trust = succeeds(rotate(&cluster, "start", &["--until", "trust"])?)?;
+    ensure!(
+        trust.stdout.contains("BEGIN PUBLIC KEY"),
+        "{}",
+        trust.stdout
+    );
     until_held_by(&mut cluster, "w2")?;
     fails_with(
         &rotate(&cluster, "finish", &["--now"])?,
