@@ -93,6 +93,7 @@ const REGISTRY_PATH_PREFIXES: [&str; 3] = ["repository/", "artifactory/", "api/"
 /// at `/v2/PROJECT`, and returns a web page for `/PROJECT/v2`.
 fn mirror_path_without_v2(config: &MachineConfig) -> Option<String> {
     let mirrors = config.containerd().registry_mirrors.values();
+    let mirrors = mirrors.filter(|mirror| !mirror.override_path);
     let mut urls = mirrors.flat_map(|mirror| &mirror.endpoints);
     urls.find_map(|url| {
         let (scheme, rest) = url.split_once("://")?;
@@ -197,6 +198,7 @@ mod tests {
         for machine in [
             "kubelet: {extraConfig: {clusterDNS: [169.254.20.10, 10.96.0.10]}}",
             "kernelArguments: [hugepagesz=1G, hugepages=8]",
+            "containerd: {registryMirrors: {docker.io: {endpoints: [\"https://m.lan/hub\"], overridePath: true}}}",
             "containerd: {registryMirrors: {docker.io: {endpoints: [\"https://m.lan/v2/hub\", \"https://m.lan/repository/hub\"]}}}",
             "sysctls: {net.ipv6.conf.all.disable_ipv6: \"1\"}",
         ] {
