@@ -43,8 +43,10 @@ const SELECTION_FIELDS: [&str; 6] = [
 /// The properties of a SOPS file that a rewrite preserves.
 #[derive(Debug, PartialEq)]
 pub(super) struct SopsEnvelope {
-    /// The name that `sops` uses for the file's format: `yaml`, `json` or `binary`.
+    /// The name that `sops` uses for the file's format: `yaml`, `json`, `dotenv`, `ini` or `binary`.
     format: &'static str,
+    /// Whether the file is a config, patch, manifest or secrets file, which is read as YAML.
+    is_document: bool,
     /// A `.sops.yaml` creation rule with the file's recipients and settings.
     creation_rule: Value,
 }
@@ -55,6 +57,16 @@ impl SopsEnvelope {
         let text = std::str::from_utf8(stored).ok()?;
         if !text.contains("sops") {
             return None;
+        }
+        for (format, marker) in [("dotenv", "sops_mac=ENC["), ("ini", "[sops]")] {
+            if text.contains("ENC[") && text.lines().any(|line| line.starts_with(marker)) {
+                // These formats cannot hold a secrets file, so they are never rewritten.
+                return Some(Self {
+                    format,
+                    is_document: false,
+                    creation_rule: Value::Null,
+                });
+            }
         }
         let documents = parse_expanding_aliases(text, &mut Vec::new());
         let document = documents.iter().find(|node| node.get("sops").is_some())?;
@@ -69,6 +81,8 @@ impl SopsEnvelope {
         };
         Some(Self {
             format,
+            is_document: entries(document)
+                .any(|(key, _)| matches!(key, "apiVersion" | "machine" | "cluster")),
             creation_rule: creation_rule(metadata),
         })
     }
@@ -124,10 +138,10 @@ impl SopsEnvelope {
     }
 
     fn clear_format(&self) -> &'static str {
-        if self.format == "binary" {
-            "binary"
-        } else {
+        if self.is_document {
             "yaml"
+        } else {
+            self.format
         }
     }
 }
