@@ -7,7 +7,11 @@
 mod changes;
 mod extract;
 mod fields;
+mod file_names;
+mod groups;
 mod includes;
+mod manifests;
+mod merge_warnings;
 mod parse;
 mod render;
 mod schema;
@@ -44,6 +48,8 @@ pub struct ClusterDefinition {
     pub machines: Vec<MachineEntry>,
     name_place: crate::yaml::SourcePosition,
     patches: Vec<Patch>,
+    unused_groups: Vec<groups::Group>,
+    parse_warnings: Vec<String>,
     sources: sources::Sources,
 }
 
@@ -123,6 +129,8 @@ struct Patch {
     root: YamlNode,
     /// Whether the values come from an encrypted file, and must not be shown.
     encrypted: bool,
+    /// Whether the patch is an entry of `files` for a component that only control planes run.
+    is_control_plane_file: bool,
 }
 
 /// Whether the input is meant to be a cluster file, because it has that `kind` or a list of

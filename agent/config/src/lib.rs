@@ -44,6 +44,8 @@ mod suggest;
 pub mod syntax;
 pub mod types;
 mod typography;
+pub mod unusable_content;
+pub mod variables;
 mod warnings;
 mod write;
 mod yaml;

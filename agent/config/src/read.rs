@@ -163,7 +163,8 @@ pub fn has_only_secrets(bytes: &[u8]) -> bool {
         && stream.take_document_of_kind(MACHINE_CONFIG_KIND).is_none()
 }
 
-/// Returns the input as text. Fails if the input is too large, is not UTF-8, or is a script.
+/// Returns the input as text. Fails if the input is too large, is not UTF-8, is a script or a Git
+/// LFS pointer, or has a merge conflict.
 pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, ConfigValidationErrors> {
     if bytes.len() > MAX_CONFIG_SIZE {
         return Err(ConfigValidationErrors::for_whole_input(
@@ -185,6 +186,10 @@ pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, ConfigValidationErrors> {
         };
         ConfigValidationErrors::new(vec![problem], 0)
     })?;
+    if let Some(error) = crate::unusable_content::git_leftover_error("the file", text) {
+        let hint = error.hint.unwrap_or_default();
+        return Err(ConfigValidationErrors::for_whole_input(error.message, hint));
+    }
     // A config may start with `#!` too, but then it has an `apiVersion:` line.
     let mut lines = text.lines();
     if text.starts_with("#!") && !lines.any(|line| line.starts_with("apiVersion:")) {

@@ -5,16 +5,19 @@
 
 mod anchors;
 mod node;
+mod size;
 
 use std::ops::ControlFlow;
 
 use anchors::Anchors;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span};
 pub use node::{SourcePosition, YamlKey, YamlNode, YamlValue};
+pub(crate) use size::TreeSize;
 
 use crate::path::DocumentPath;
 use crate::problem::ConfigValidationError;
 use crate::typography;
+use crate::variables::VARIABLE_HINT;
 
 /// The maximum nesting depth of a YAML document. Real configs have fewer than 12 levels.
 pub(crate) const MAX_NESTING_DEPTH: usize = 64;
@@ -22,6 +25,9 @@ pub(crate) const MAX_NESTING_DEPTH: usize = 64;
 /// The maximum number of values in a YAML input. This limits the memory used by input such as a
 /// megabyte of `[a,a,a,…`. Real configs have a few thousand values at most.
 const MAX_VALUES: usize = 100_000;
+
+/// The maximum memory for the copies that the anchors and aliases of one input need.
+const MAX_COPIED_BYTES: usize = 32 * 1024 * 1024;
 
 /// Parsing stops after this many problems.
 const MAX_PROBLEMS: usize = 500;
@@ -63,6 +69,7 @@ fn read(
         stack: Vec::new(),
         roots: Vec::new(),
         values: 0,
+        copied_bytes: 0,
         anchors,
         problems,
     };
@@ -101,6 +108,7 @@ struct TreeBuilder<'a> {
     stack: Vec<Frame>,
     roots: Vec<YamlNode>,
     values: usize,
+    copied_bytes: usize,
     /// The anchors seen so far. `None` if anchors and aliases are rejected.
     anchors: Option<Anchors>,
     problems: &'a mut Vec<ConfigValidationError>,
@@ -131,7 +139,7 @@ impl TreeBuilder<'_> {
                         plain,
                     }
                 };
-                self.complete_node(anchor, YamlNode { place, bytes, body });
+                return self.complete_node(anchor, YamlNode { place, bytes, body });
             }
             Event::Alias(anchor) if self.anchors.is_some() => {
                 return self.expand_alias(anchor, place);
@@ -193,7 +201,7 @@ impl TreeBuilder<'_> {
                     None => return ControlFlow::Continue(()),
                 };
                 let bytes = 0..0;
-                self.complete_node(anchor, YamlNode { place, bytes, body });
+                return self.complete_node(anchor, YamlNode { place, bytes, body });
             }
             _ => {}
         }
@@ -211,26 +219,48 @@ impl TreeBuilder<'_> {
     }
 
     /// Adds a complete value to its parent, and stores it if it has an anchor.
-    fn complete_node(&mut self, anchor: usize, node: YamlNode) {
+    fn complete_node(&mut self, anchor: usize, node: YamlNode) -> ControlFlow<()> {
+        if anchor != 0 && self.anchors.is_some() {
+            self.count_copy(TreeSize::of(&node), node.place)?;
+        }
         if let Some(anchors) = &mut self.anchors {
             anchors.store(anchor, &node);
         }
         self.add_to_parent(node);
+        ControlFlow::Continue(())
     }
 
-    /// Expands an alias. The copy counts toward `MAX_VALUES`, because a few lines of aliases could
+    fn count_copy(&mut self, size: TreeSize, place: SourcePosition) -> ControlFlow<()> {
+        self.copied_bytes += size.bytes;
+        if self.copied_bytes > MAX_COPIED_BYTES {
+            let message = "has YAML anchors and aliases that expand to more than 32 MiB";
+            self.problem(place, message, "use fewer aliases of large values");
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Expands an alias. The copy counts toward all limits, because a few lines of aliases could
     /// otherwise exhaust memory.
     fn expand_alias(&mut self, anchor: usize, place: SourcePosition) -> ControlFlow<()> {
         let size = self
             .anchors
             .as_ref()
-            .and_then(|anchors| anchors.anchored_node_count(anchor));
-        self.values += size.unwrap_or(0);
+            .and_then(|anchors| anchors.anchored_size(anchor))
+            .unwrap_or_default();
+        self.values += size.values;
         if self.values > MAX_VALUES {
             let message = format!("is a YAML alias that expands to more than {MAX_VALUES} values");
             self.problem(place, &message, NOT_PARSED_HINT);
             return ControlFlow::Break(());
         }
+        if self.stack.len() + size.depth > MAX_NESTING_DEPTH {
+            let message =
+                format!("is a YAML alias that nests more than {MAX_NESTING_DEPTH} levels deep");
+            self.problem(place, &message, NOT_PARSED_HINT);
+            return ControlFlow::Break(());
+        }
+        self.count_copy(size, place)?;
         let node = self
             .anchors
             .as_ref()
@@ -343,6 +373,7 @@ impl TreeBuilder<'_> {
             Some(bad_char_hint) => bad_char_hint,
             None if blank.any(|c| c == '\t') => "indent with spaces, not tabs".to_owned(),
             None if line.starts_with("```") => "remove the Markdown code fence (```)".to_owned(),
+            None if line.contains("${") => VARIABLE_HINT.to_owned(),
             None => NOT_PARSED_HINT.to_owned(),
         };
         self.problem(place, &message, &hint);

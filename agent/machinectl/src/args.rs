@@ -147,9 +147,20 @@ pub struct ConfigFileArgs {
     /// Cluster secrets file, if the machine config does not include the secrets.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
+    /// File with the age private key that decrypts the secrets. Defaults to $MACHINECTL_IDENTITY, or else $SOPS_AGE_KEY_FILE.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub identity: Option<PathBuf>,
 }
 
 impl ConfigFileArgs {
+    /// Returns the keys that decrypt the secrets and the included files.
+    pub fn keys(&self) -> crate::secrets_file::SecretsKeyArgs {
+        crate::secrets_file::SecretsKeyArgs {
+            identity: self.identity.clone(),
+            ..Default::default()
+        }
+    }
+
     /// Returns the config files from both the positional arguments and `--file`.
     pub fn all_files(&self) -> Vec<PathBuf> {
         [self.files.as_slice(), &self.named].concat()
@@ -183,6 +194,9 @@ pub enum Command {
         /// The config files to validate.
         #[command(flatten)]
         documents: ConfigFileArgs,
+        /// Check a cluster file without its secrets, and skip the encrypted files that it includes. Needs no key.
+        #[arg(long, conflicts_with_all = ["secrets", "identity"])]
+        no_secrets: bool,
         /// Output format.
         #[command(flatten)]
         output: OutputArgs,
@@ -340,6 +354,9 @@ pub struct RenderArgs {
     /// Show secrets instead of `<redacted>`.
     #[arg(long)]
     pub show_secrets: bool,
+    /// Print the merged config of this machine of a cluster file instead, without the cluster's secrets.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["output", "node_ip"])]
+    pub machine_config: Option<String>,
     /// Node IP to assume, if the config does not set one.
     #[arg(long, value_name = "ADDRESS")]
     pub node_ip: Option<std::net::IpAddr>,

@@ -1,16 +1,24 @@
 //! Loads `cluster.yaml` from disk with its secrets and included files, and validates everything
 //! that can be checked without a machine.
 
+pub mod addresses;
+mod checks;
+mod configs;
+mod disk_reader;
+mod options;
+
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use clap::{Args, FromArgMatches};
 use machine_config::cluster_file::{
-    ClusterDefinition, ClusterFileProblem, IncludeReader, IncludedFile, MachineEntry,
-    RenderedConfig,
+    ClusterDefinition, ClusterFileProblem, MachineEntry, RenderedConfig,
 };
-use machine_config::{ClusterSecrets, MachineConfig, ValueError, generate};
+use machine_config::unusable_content::ciphertext_error;
+use machine_config::variables::{VARIABLE_HINT, has_variable};
+use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 use machine_plan::release::OsVersion;
 
@@ -18,22 +26,30 @@ use crate::args::StartRolloutArgs;
 use crate::documents::{ConfigDocument, InvalidFile};
 use crate::failure::Failure;
 use crate::files;
-use crate::secrets_file::{DecryptedFile, SecretsFile, SecretsKeyArgs};
+use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
 use crate::target::{ContextNode, Target};
+use checks::ClusterChecks;
+pub use checks::MOVE_ENDPOINT_HINT;
+pub use configs::{ConfigSummary, MachineConfigs};
+pub use disk_reader::is_encrypted_file;
+use disk_reader::{DiskReader, ensure_regular_file};
 
 /// A valid cluster file, with its secrets and the config of every machine that is present.
 pub struct ClusterFile {
     pub path: PathBuf,
-    pub definition: ClusterDefinition,
+    pub definition: Arc<ClusterDefinition>,
     pub secrets: ClusterSecrets,
     /// The cluster ID for configs whose patches do not set one.
     pub default_cluster_id: String,
     /// The configs, by hostname.
-    pub configs: HashMap<String, RenderedConfig>,
+    pub configs: MachineConfigs,
     /// The OS version of the file's release.
     pub release_version: Option<OsVersion>,
     /// The Kubernetes minor version that all configs specify.
     pub kubernetes_minor: u16,
+    /// The machines that are removed or gone although they are the Kubernetes API endpoint.
+    pub removed_endpoints: BTreeSet<String>,
+    config_warnings: BTreeSet<String>,
 }
 
 impl std::fmt::Debug for ClusterFile {
@@ -70,13 +86,9 @@ impl ClusterFile {
         keys: &SecretsKeyArgs,
     ) -> Result<Self, InvalidFile> {
         let invalid = |problems| invalid_file(path, problems);
-        let unreadable = |failure| InvalidFile {
-            path: path.to_owned(),
-            failure,
-            problems: Vec::new(),
-        };
+        let unreadable = |failure| unreadable_file(path, failure);
         let definition =
-            ClusterDefinition::parse(path, bytes, &DiskReader(keys)).map_err(invalid)?;
+            ClusterDefinition::parse(path, bytes, &DiskReader(Some(keys))).map_err(invalid)?;
         let secrets = match secrets {
             Some(secrets) => secrets,
             None => {
@@ -88,39 +100,75 @@ impl ClusterFile {
                 SecretsFile::read(&file, keys).map_err(unreadable)?.secrets
             }
         };
-        let default_cluster_id =
-            generate::cluster_id_from_machine_ca(&secrets).map_err(|error| {
-                unreadable(Failure::refused(format!("invalid machine CA: {error}")))
-            })?;
-        let mut problems = check_command_line_values(&definition);
-        let rendered = definition.render_all(&default_cluster_id);
-        let rendered = rendered
-            .map_err(|found| problems.extend(found))
-            .unwrap_or_default();
-        problems.extend(check_machines_agree(&definition, &rendered));
-        if !problems.is_empty() {
-            return Err(invalid(problems));
-        }
-        let release = definition.release.as_ref();
-        let cluster = Self {
-            path: path.to_owned(),
-            release_version: release.and_then(|release| release.version.parse().ok()),
-            kubernetes_minor: rendered.first().map_or(0, |first| minor_of(&first.config)),
-            configs: (rendered.into_iter())
-                .map(|one| (one.config.hostname().to_string(), one))
-                .collect(),
-            definition,
-            secrets,
-            default_cluster_id,
-        };
+        let cluster = Self::validate(path, definition, secrets)?;
         // Machines with the same role need the same secrets, so one of each role is enough.
         let mut roles = BTreeSet::new();
-        for (machine, config) in cluster.present_configs() {
-            if roles.insert(machine.role.as_str()) {
+        for machine in cluster.definition.present_machines() {
+            if roles.insert(machine.role.as_str())
+                && let Some(config) = cluster.configs.get(&machine.name)
+            {
                 cluster.with_secrets(config).map_err(unreadable)?;
             }
         }
         Ok(cluster)
+    }
+
+    /// Validates a cluster file with throwaway secrets and without its encrypted includes. The
+    /// resulting configs must not be sent to a machine.
+    pub fn without_secrets(path: &Path, bytes: &[u8]) -> Result<Self, InvalidFile> {
+        let definition = ClusterDefinition::parse(path, bytes, &DiskReader(None))
+            .map_err(|problems| invalid_file(path, problems))?;
+        let failed = |why: String| unreadable_file(path, Failure::failed(why));
+        let text = generate::generate_secrets_yaml(SystemTime::now())
+            .map_err(|error| failed(error.to_string()))?;
+        let secrets = machine_config::parse_secrets_file(text.expose().as_bytes())
+            .map_err(|problems| failed(problems.to_string()))?;
+        Self::validate(path, definition, secrets)
+    }
+
+    fn validate(
+        path: &Path,
+        definition: ClusterDefinition,
+        secrets: ClusterSecrets,
+    ) -> Result<Self, InvalidFile> {
+        let cluster_id = generate::cluster_id_from_machine_ca(&secrets).map_err(|error| {
+            unreadable_file(
+                path,
+                Failure::refused(format!("invalid machine CA: {error}")),
+            )
+        })?;
+        let (mut checks, mut summaries) = (ClusterChecks::default(), HashMap::new());
+        let outcome = definition.render_each(&cluster_id, |machine, rendered| {
+            summaries.insert(machine.name.clone(), ConfigSummary::of(&rendered.config));
+            checks.add(machine, rendered);
+        });
+        let mut problems = options::check_command_line_values(&definition);
+        problems.extend(outcome.err().unwrap_or_default());
+        for mut problem in std::mem::take(&mut checks.problems) {
+            problem.error.message = definition.scrub(problem.error.message);
+            problems.push(problem);
+        }
+        if !problems.is_empty() {
+            return Err(invalid_file(path, problems));
+        }
+        checks.finish(&definition, &cluster_id);
+        let definition = Arc::new(definition);
+        let release = definition.release.as_ref();
+        Ok(Self {
+            path: path.to_owned(),
+            release_version: release.and_then(|release| release.version.parse().ok()),
+            kubernetes_minor: checks.kubernetes_minor(),
+            removed_endpoints: checks.removed_endpoints,
+            config_warnings: checks.warnings,
+            configs: MachineConfigs {
+                definition: Arc::clone(&definition),
+                cluster_id: cluster_id.clone(),
+                summaries,
+            },
+            definition,
+            secrets,
+            default_cluster_id: cluster_id,
+        })
     }
 
     /// Returns the machines that are present with their configs, in the file's order.
@@ -154,9 +202,11 @@ impl ClusterFile {
 
     /// Returns the entry of a machine that is present.
     pub fn present_machine(&self, name: &str) -> Result<(&MachineEntry, &RenderedConfig), Failure> {
-        let found = self
-            .present_configs()
-            .find(|(machine, _)| machine.name == name);
+        let machine = self
+            .definition
+            .present_machines()
+            .find(|one| one.name == name);
+        let found = machine.zip(self.configs.get(name));
         found.ok_or_else(|| {
             Failure::usage(format!(
                 "{} has no machine named {name}",
@@ -173,40 +223,22 @@ impl ClusterFile {
 
     /// Returns warnings about settings that are valid but probably unintended, each once.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = BTreeSet::new();
-        let (mut first, mut members) = (None, 0);
-        for (
-            machine,
-            RenderedConfig {
-                config,
-                warnings: merge_warnings,
-                ..
-            },
-        ) in self.present_configs()
-        {
-            let name = &machine.name;
-            members += usize::from(config.has_etcd_member());
-            warnings.extend(merge_warnings.iter().cloned());
-            warnings.extend(machine_config::warnings(config));
-            let (first_name, first_config) = *first.get_or_insert((name, config));
-            for (field, ..) in machine_config::mismatched_cluster_settings(first_config, config) {
+        let mut warnings = self.config_warnings.clone();
+        warnings.extend(self.definition.warnings(&self.default_cluster_id));
+        warnings.extend(options::missing_reference_warnings(
+            &self.path,
+            &self.definition,
+        ));
+        let subject = "a password or token in the secrets file";
+        for secret in self.secrets.secret_values() {
+            if let Some(error) = ciphertext_error(subject, secret.expose()) {
+                warnings.insert(error.to_string());
+            } else if has_variable(secret.expose()) {
                 warnings.insert(format!(
-                    "{field} differs between {first_name} and {name}; all machines of a cluster must agree on it"
-                ));
-            }
-            let is_listed = machine.role.holds_ca_keys();
-            if is_listed
-                && machine
-                    .cluster_ip()
-                    .is_some_and(|ip| !config.is_allowed_node_ip(ip))
-            {
-                warnings.insert(format!(
-                    "{}: the address of {name} is outside machine.nodeAddress.subnets, but the other machines will use it; set nodeIP",
-                    machine.location
+                    "{subject} contains a template variable ({VARIABLE_HINT})"
                 ));
             }
         }
-        warnings.extend(machine_config::etcd_member_count_warning(members));
         let warnings = warnings.into_iter();
         warnings.map(|text| self.definition.scrub(text)).collect()
     }
@@ -214,7 +246,7 @@ impl ClusterFile {
 
 /// Parses a cluster file, without reading its secrets or rendering its configs.
 pub fn read_definition(path: &Path, keys: &SecretsKeyArgs) -> Result<ClusterDefinition, Failure> {
-    let definition = ClusterDefinition::parse(path, &read_bytes(path)?, &DiskReader(keys));
+    let definition = ClusterDefinition::parse(path, &read_bytes(path)?, &DiskReader(Some(keys)));
     definition.map_err(|problems| invalid_file(path, problems).failure)
 }
 
@@ -276,134 +308,10 @@ fn invalid_file(path: &Path, problems: Vec<ClusterFileProblem>) -> InvalidFile {
     }
 }
 
-fn minor_of(config: &MachineConfig) -> u16 {
-    config.configured_kubernetes_version().minor()
-}
-
-/// Checks the values that have the syntax of command-line arguments.
-fn check_command_line_values(definition: &ClusterDefinition) -> Vec<ClusterFileProblem> {
-    let mut problems = Vec::new();
-    for machine in &definition.machines {
-        if machine.address.is_some() && target_of(machine).is_none() {
-            let error = ValueError::new("is not a valid address")
-                .with_hint("write HOST or HOST:PORT, without a scheme or a prefix length");
-            let path = format!("machines.{}.address", machine.name);
-            problems.push(machine.location.problem(&path, error));
-        }
+fn unreadable_file(path: &Path, failure: Failure) -> InvalidFile {
+    InvalidFile {
+        path: path.to_owned(),
+        failure,
+        problems: Vec::new(),
     }
-    if let Some(release) = &definition.release {
-        let version = release.version.parse::<OsVersion>().err();
-        let version = version.map(|error| ("release.version", error.to_string()));
-        let digest = release.digest.as_deref().map(crate::fetch::parse_digest);
-        let digest = digest
-            .and_then(Result::err)
-            .map(|failure| ("release.digest", failure.message));
-        for (path, why) in version.into_iter().chain(digest) {
-            problems.push(release.location.problem(path, ValueError::new(why)));
-        }
-    }
-    for option in &definition.rollout {
-        let argument = format!("{}={}", option.flag, option.value);
-        if let Err(why) = parse_rollout_args(vec!["release".into(), argument.into()]) {
-            let path = format!("rollout.{}", option.field);
-            problems.push(option.location.problem(&path, ValueError::new(why)));
-        }
-    }
-    problems
-}
-
-/// Checks that all configs have one Kubernetes minor version, and that no two share a static IP.
-fn check_machines_agree(
-    definition: &ClusterDefinition,
-    configs: &[RenderedConfig],
-) -> Vec<ClusterFileProblem> {
-    let (mut problems, mut owners) = (Vec::new(), HashMap::new());
-    let minor = configs.first().map(|first| minor_of(&first.config));
-    for (machine, RenderedConfig { config, .. }) in definition.present_machines().zip(configs) {
-        let mut reject = |message: String, hint: &str| {
-            let (path, error) = (
-                format!("machines.{}", machine.name),
-                ValueError::new(message),
-            );
-            problems.push(machine.location.problem(&path, error.with_hint(hint)));
-        };
-        if Some(minor_of(config)) != minor {
-            reject(
-                "the Kubernetes minor version differs from that of the first machine".to_owned(),
-                "set cluster.kubernetesVersion once, in config",
-            );
-        }
-        if machine
-            .cluster_ip()
-            .is_some_and(|ip| config.virtual_ips().any(|shared| shared == ip))
-        {
-            reject(
-                "the machine has the same address as the virtual IP".to_owned(),
-                "choose an unused address for the virtual IP",
-            );
-        }
-        let interfaces = config.network().interfaces.iter();
-        let addresses = interfaces.flat_map(|interface| &interface.addresses);
-        for ip in addresses
-            .map(|net| net.addr())
-            .chain(config.kubelet().node_ip)
-        {
-            let owner = *owners.entry(ip).or_insert(&machine.name);
-            if *owner != machine.name {
-                reject(
-                    definition.scrub(format!(
-                        "the IP address {ip} is also in the config of {owner}"
-                    )),
-                    "set static addresses in each machine's own config, not in a shared patch",
-                );
-            }
-        }
-    }
-    problems.dedup();
-    problems.truncate(machine_config::ConfigValidationErrors::MAX_LISTED_PROBLEMS);
-    problems
-}
-
-/// Reads included files from disk, and decrypts those that are encrypted.
-struct DiskReader<'a>(&'a SecretsKeyArgs);
-
-impl IncludeReader for DiskReader<'_> {
-    fn canonicalize(&self, path: &Path) -> Result<PathBuf, ValueError> {
-        path.canonicalize()
-            .map_err(|error| read_error(path, &error))
-    }
-
-    fn read(&self, path: &Path) -> Result<IncludedFile, ValueError> {
-        ensure_regular_file(path)?;
-        let file = DecryptedFile::read(path, self.0).map_err(|failure| ValueError {
-            hint: failure.next,
-            ..ValueError::new(failure.message)
-        })?;
-        let text = std::str::from_utf8(&file.bytes).map_err(|_| {
-            ValueError::new(format!("{} is not UTF-8 or UTF-16 text", path.display()))
-                .with_hint("save the file as UTF-8")
-        })?;
-        Ok(IncludedFile {
-            text: Secret::new(text.to_owned()),
-            encrypted: file.is_encrypted(),
-        })
-    }
-}
-
-/// Refuses standard input, pipes and devices, from which a read might never return.
-fn ensure_regular_file(path: &Path) -> Result<(), ValueError> {
-    let metadata = path.metadata().map_err(|error| read_error(path, &error))?;
-    if metadata.is_file() && path != Path::new("-") {
-        return Ok(());
-    }
-    Err(ValueError::new(format!(
-        "cannot read {}: the path is not a regular file",
-        path.display()
-    )))
-}
-
-fn read_error(path: &Path, error: &std::io::Error) -> ValueError {
-    let why = files::describe_io_error(error);
-    ValueError::new(format!("cannot read {}: {why}", path.display()))
-        .with_hint("a path is relative to the file that contains it")
 }

@@ -60,7 +60,11 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Rotate(command) => Box::pin(rotate::run(common, &command)).await,
         Command::RecoveryKey(args) => recovery_key::print_recovery_key(&args),
-        Command::Validate { documents, output } => validate::run(&documents, output),
+        Command::Validate {
+            documents,
+            no_secrets,
+            output,
+        } => validate::run(&documents, no_secrets, output),
         Command::Render(args) => render::run(&args),
         Command::ApplyConfig(args) => apply::run(common, args).await,
         Command::Install(args) => install::run(common, args).await,

@@ -70,7 +70,7 @@ pub fn read_configs(
     paths: &[PathBuf],
     secrets: Option<&Path>,
 ) -> Result<Vec<ConfigDocument>, Failure> {
-    read_configs_or_clusters(paths, secrets, |cluster| {
+    read_configs_or_clusters(paths, secrets, &SecretsKeyArgs::default(), |cluster| {
         let path = cluster.path.display();
         Err(
             Failure::refused(format!("{path} is a cluster file, not a machine config"))
@@ -84,10 +84,11 @@ pub fn read_configs(
 pub fn read_configs_or_clusters(
     paths: &[PathBuf],
     secrets: Option<&Path>,
+    keys: &SecretsKeyArgs,
     check: impl Fn(&ClusterFile) -> Result<(), Failure>,
 ) -> Result<Vec<ConfigDocument>, Failure> {
     let (mut documents, mut secrets_files, mut refused) = (Vec::new(), Vec::new(), Vec::new());
-    for found in parse_files(paths, secrets)? {
+    for found in parse_files(paths, secrets, Some(keys))? {
         match found {
             Ok(ParsedFile::Machine(document)) => documents.push(*document),
             Ok(ParsedFile::Cluster(cluster)) => {
@@ -194,21 +195,30 @@ pub fn combine_failures(refused: Vec<InvalidFile>) -> Failure {
 }
 
 /// Parses each file, adding the secrets from `secrets` if given, and returns one result per file.
+/// Without `keys`, a cluster file is read as by [`ClusterFile::without_secrets`].
 pub fn parse_files(
     paths: &[PathBuf],
     secrets: Option<&Path>,
+    keys: Option<&SecretsKeyArgs>,
 ) -> Result<Vec<Result<ParsedFile, InvalidFile>>, Failure> {
-    let keys = SecretsKeyArgs::default();
+    let secrets_keys = keys.cloned().unwrap_or_default();
     let secrets =
-        secrets.map(|path| DecryptedFile::read(path, &keys).map(|file| (path, file.bytes)));
+        secrets.map(|path| DecryptedFile::read(path, &secrets_keys).map(|file| (path, file.bytes)));
     let secrets = secrets.transpose()?;
     let secrets = secrets
         .as_ref()
         .map(|(path, bytes)| (*path, bytes.as_slice()));
-    Ok(paths.iter().map(|path| parse_file(path, secrets)).collect())
+    Ok(paths
+        .iter()
+        .map(|path| parse_file(path, secrets, keys))
+        .collect())
 }
 
-fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile, InvalidFile> {
+fn parse_file(
+    path: &Path,
+    secrets: Option<(&Path, &[u8])>,
+    keys: Option<&SecretsKeyArgs>,
+) -> Result<ParsedFile, InvalidFile> {
     let refusal = |failure, problems| InvalidFile {
         path: path.to_owned(),
         failure,
@@ -221,7 +231,10 @@ fn parse_file(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<ParsedFile
         let secrets = secrets
             .transpose()
             .map_err(|failure| refusal(failure, Vec::new()))?;
-        let cluster = ClusterFile::from_bytes(path, &own, secrets, &SecretsKeyArgs::default())?;
+        let cluster = match keys {
+            Some(keys) => ClusterFile::from_bytes(path, &own, secrets, keys)?,
+            None => ClusterFile::without_secrets(path, &own)?,
+        };
         return Ok(ParsedFile::Cluster(Box::new(cluster)));
     }
     let locate = |problems: ConfigValidationErrors| locate_problems(&[(path, 0)], &problems);

@@ -7,6 +7,7 @@ use crate::path::DocumentPath;
 use crate::problem::{ConfigValidationErrors, ValueError};
 use crate::suggest::closest_match;
 use crate::typography;
+use crate::variables::{VARIABLE_HINT, has_variable};
 use crate::yaml::{SourcePosition, YamlNode, YamlValue};
 
 /// The prefix of top-level keys that are ignored, so that they can hold YAML anchors.
@@ -58,6 +59,7 @@ pub(super) type Entry<'n> = (&'n str, SourcePosition, &'n YamlNode);
 pub(super) struct FieldReader {
     pub(super) sources: Sources,
     pub(super) problems: Vec<ClusterFileProblem>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl FieldReader {
@@ -67,6 +69,13 @@ impl FieldReader {
 
     pub(super) fn is_problem_limit_reached(&self) -> bool {
         self.problems.len() >= ConfigValidationErrors::MAX_LISTED_PROBLEMS
+    }
+
+    pub(super) fn warn(&mut self, place: SourcePosition, message: &str) {
+        if self.warnings.len() < ConfigValidationErrors::MAX_LISTED_PROBLEMS {
+            let location = self.locate(place);
+            self.warnings.push(format!("{location}: {message}"));
+        }
     }
 
     pub(super) fn reject(
@@ -163,7 +172,18 @@ impl FieldReader {
         name: &str,
     ) -> Option<(&'n str, SourcePosition)> {
         let node = parent.get(name).filter(|node| !node.is_null())?;
-        Some((self.text(node, &path.key(name))?, node.place))
+        let path = path.key(name);
+        let text = self.text(node, &path)?;
+        if has_variable(text) {
+            let message = "contains a template variable";
+            // Not every command reads the secrets file and the release file.
+            if !matches!(name, "secrets" | "file") {
+                self.reject(node.place, &path, message, VARIABLE_HINT);
+                return None;
+            }
+            self.warn(node.place, &format!("{path} {message} ({VARIABLE_HINT})"));
+        }
+        Some((text, node.place))
     }
 
     /// Like [`Self::optional`], but reports a missing field with `hint`.

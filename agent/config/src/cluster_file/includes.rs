@@ -7,8 +7,12 @@ use machine_pki::Secret;
 
 use super::Patch;
 use super::fields::FieldReader;
+use super::file_names::explain_missing_file;
+use super::manifests;
 use crate::generate::check_patch_syntax;
 use crate::path::DocumentPath;
+use crate::unusable_content::{file_ciphertext_error, find_unusable_value, git_leftover_error};
+use crate::variables::find_variables;
 use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
 /// The maximum depth of files that include other files.
@@ -44,6 +48,11 @@ pub trait IncludeReader {
     ///
     /// Fails if the file is unreadable, too large or not text.
     fn read(&self, path: &Path) -> Result<IncludedFile, crate::ValueError>;
+
+    /// Whether the file is left out, because it is encrypted and the caller has no key.
+    fn skips(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// Expands inline patches and file names into one shared list of patches.
@@ -53,8 +62,9 @@ pub(super) struct PatchCollector<'a> {
     reader: &'a dyn IncludeReader,
     /// The canonical and the displayed path of each file that is being read, outermost first.
     open_files: Vec<(PathBuf, PathBuf)>,
-    /// The patches of each file that has been read, so that no file is decrypted twice.
-    finished_files: HashMap<PathBuf, Vec<usize>>,
+    /// The patches of each file that has been read, so that no file is decrypted twice. The key
+    /// is the file and the directory of its name, because includes are relative to a symlink.
+    finished_files: HashMap<(PathBuf, PathBuf), Vec<usize>>,
     included_bytes: usize,
 }
 
@@ -139,6 +149,12 @@ impl<'a> PatchCollector<'a> {
             return Vec::new();
         }
         self.report_duplicate_keys(node, &DocumentPath::root());
+        if let Some((place, path, error)) = find_unusable_value(node) {
+            self.fields.report(place, &path, error);
+        }
+        for (place, warning) in find_variables(node) {
+            self.fields.warn(place, &warning);
+        }
         let mut root = node.clone();
         // A section whose fields are all commented out is empty, and must not remove the section.
         if let YamlValue::Map(entries) = &mut root.body {
@@ -160,7 +176,11 @@ impl<'a> PatchCollector<'a> {
         if encrypted {
             self.fields.sources.hidden_values.add(&root);
         }
-        self.patches.push(Patch { root, encrypted });
+        self.patches.push(Patch {
+            root,
+            encrypted,
+            is_control_plane_file: false,
+        });
         self.patches.len() - 1
     }
 
@@ -174,11 +194,16 @@ impl<'a> PatchCollector<'a> {
         let canonical = match self.reader.canonicalize(&file) {
             Ok(canonical) => canonical,
             Err(error) => {
-                self.fields.report(place, path, error);
+                self.fields
+                    .report(place, path, explain_missing_file(name, error));
                 return Vec::new();
             }
         };
-        if let Some(indexes) = self.finished_files.get(&canonical) {
+        let folder = file
+            .parent()
+            .and_then(|folder| self.reader.canonicalize(folder).ok());
+        let key = (canonical.clone(), folder.unwrap_or_default());
+        if let Some(indexes) = self.finished_files.get(&key) {
             return indexes.clone();
         }
         let chain = self.open_files.iter().map(|(_, path)| path).chain([&file]);
@@ -200,14 +225,14 @@ impl<'a> PatchCollector<'a> {
             let bytes = text.expose().as_bytes();
             match self.fields.sources.parse_file(&file, bytes) {
                 Ok(documents) => {
-                    self.open_files.push((canonical.clone(), file));
+                    self.open_files.push((canonical, file));
                     indexes = self.expand_all(&documents, &DocumentPath::root(), encrypted);
                     self.open_files.pop();
                 }
                 Err(problems) => self.fields.problems.extend(problems),
             }
         }
-        self.finished_files.insert(canonical, indexes.clone());
+        self.finished_files.insert(key, indexes.clone());
         indexes
     }
 
@@ -223,6 +248,11 @@ impl<'a> PatchCollector<'a> {
             self.fields.reject(place, path, message, hint);
             return None;
         }
+        if self.reader.skips(file) {
+            let warning = format!("{} is encrypted, and was not checked", file.display());
+            self.fields.warn(place, &warning);
+            return None;
+        }
         let read = self.reader.read(file);
         let read = read.map_err(|error| self.fields.report(place, path, error));
         let read = read.ok()?;
@@ -234,6 +264,10 @@ impl<'a> PatchCollector<'a> {
             self.fields.reject(place, path, message, hint);
             return None;
         }
+        if let Some(error) = git_leftover_error(&file.to_string_lossy(), read.text.expose()) {
+            self.fields.report(place, path, error);
+            return None;
+        }
         Some(read)
     }
 
@@ -243,10 +277,19 @@ impl<'a> PatchCollector<'a> {
         name: &str,
         place: SourcePosition,
         path: &DocumentPath,
+        convert: fn(&str, String) -> Result<String, crate::ValueError>,
     ) -> Option<(YamlNode, bool)> {
+        if let Err(error) = self.reader.canonicalize(&self.resolve(name)) {
+            self.fields
+                .report(place, path, explain_missing_file(name, error));
+            return None;
+        }
         let file = self.read(&self.resolve(name), place, path)?;
         // A checkout with Windows line endings must give the same config.
         let text = file.text.expose().replace("\r\n", "\n");
+        let text = convert(name, text).map_err(|error| self.fields.report(place, path, error));
+        let text = text.ok()?;
+        self.included_bytes += text.len().saturating_sub(file.text.expose().len());
         let value = node_at(place, YamlValue::Scalar { text, plain: false });
         Some((value, file.encrypted))
     }
@@ -258,7 +301,10 @@ impl<'a> PatchCollector<'a> {
         let place = names.first()?.1;
         let (mut values, mut encrypted) = (Vec::new(), false);
         for (name, place) in names {
-            if let Some((value, is_encrypted)) = self.read_value(name, place, &path) {
+            if let Some((value, is_encrypted)) =
+                self.read_value(name, place, &path, manifests::normalize)
+            {
+                self.fields.sources.manifests.push((place, name.to_owned()));
                 values.push(value);
                 encrypted |= is_encrypted;
             }
@@ -277,13 +323,39 @@ impl<'a> PatchCollector<'a> {
                 let hint = "name a config field, such as cluster.apiServer.auditPolicy";
                 self.fields
                     .reject(place, &path, "the field is nested too deeply", hint);
-            } else if let Some(name) = self.fields.text(name, &path)
-                && let Some((value, encrypted)) = self.read_value(name, place, &path)
-            {
-                indexes.push(self.add(nest(&keys, value), encrypted));
+            } else if let Some(name) = self.fields.text(name, &path) {
+                let value = self.read_value(name, place, &path, refuse_ciphertext);
+                // A flag may refer to a skipped file, so the file must exist in the config.
+                let stand_in = keys.contains(&"files").then(|| {
+                    let text = "not checked".to_owned();
+                    (
+                        node_at(place, YamlValue::Scalar { text, plain: false }),
+                        false,
+                    )
+                });
+                let Some((value, encrypted)) = value.or(stand_in) else {
+                    continue;
+                };
+                let index = self.add(nest(&keys, value), encrypted);
+                self.patches[index].is_control_plane_file = matches!(
+                    keys.as_slice(),
+                    [
+                        "cluster",
+                        "apiServer" | "controllerManager" | "scheduler",
+                        ..
+                    ]
+                );
+                indexes.push(index);
             }
         }
         indexes
+    }
+}
+
+fn refuse_ciphertext(name: &str, text: String) -> Result<String, crate::ValueError> {
+    match file_ciphertext_error(name, &text) {
+        Some(error) => Err(error),
+        None => Ok(text),
     }
 }
 

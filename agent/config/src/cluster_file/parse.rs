@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::fields::{
     FieldReader, MACHINE_FIELDS, RELEASE_FIELDS, ROLLOUT_FIELDS, TOP_LEVEL_FIELDS, suggest,
 };
+use super::groups::{self, Group};
 use super::includes::{IncludeReader, PatchCollector};
 use super::{
     CLUSTER_KIND, ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState,
@@ -27,23 +28,23 @@ pub(super) const STATES: [MachineState; 3] = [
 const NEW_FILE_HINT: &str = "create a cluster file with: machinectl gen cluster";
 
 /// The patches that several machines share, as indexes.
-struct SharedPatches<'n> {
+struct SharedPatches {
     /// The patch from `manifests`, which only control planes need.
     manifests: Option<usize>,
     all_machines: Vec<usize>,
-    groups: Vec<(&'n str, Vec<usize>)>,
+    groups: Vec<Group>,
 }
 
-impl SharedPatches<'_> {
+impl SharedPatches {
     fn group(&self, name: &str) -> Option<&[usize]> {
-        let found = self.groups.iter().find(|(group, _)| *group == name);
-        found.map(|(_, patches)| patches.as_slice())
+        let found = self.groups.iter().find(|group| group.name == name);
+        found.map(|group| group.patches.as_slice())
     }
 }
 
 impl ClusterDefinition {
     /// Parses the cluster file at `path`, whose content is `bytes`, and the files that it includes.
-    /// The patches are validated by [`Self::render_all`].
+    /// The patches are validated by [`Self::render_each`].
     ///
     /// # Errors
     ///
@@ -67,6 +68,7 @@ impl ClusterDefinition {
         let release = parse_release(&mut collector, root.get("release"));
         let shared = collect_shared_patches(&mut collector, root);
         let machines = parse_machines(&mut collector, root, &shared);
+        let unused_groups = groups::find_unused(&mut collector.fields, root, shared.groups);
         if !collector.fields.problems.is_empty() {
             return Err(collector.fields.problems);
         }
@@ -81,6 +83,8 @@ impl ClusterDefinition {
             machines,
             name_place: name.map_or(root.place, |(_, place)| place),
             patches: collector.patches,
+            unused_groups,
+            parse_warnings: collector.fields.warnings,
             sources: collector.fields.sources,
         })
     }
@@ -171,19 +175,18 @@ fn parse_rollout(fields: &mut FieldReader, node: Option<&YamlNode>) -> Vec<Rollo
     options
 }
 
-fn collect_shared_patches<'n>(
-    collector: &mut PatchCollector<'_>,
-    root: &'n YamlNode,
-) -> SharedPatches<'n> {
+fn collect_shared_patches(collector: &mut PatchCollector<'_>, root: &YamlNode) -> SharedPatches {
     let top = DocumentPath::root();
     let manifests = collector.collect_manifests(root.get("manifests"));
     let mut all_machines = collector.collect_files(root.get("files"));
     all_machines.extend(collector.collect(root.get("config"), &top.key("config")));
     let path = top.key("groups");
     let groups = collector.fields.entries(root.get("groups"), &path);
-    let groups = groups
-        .into_iter()
-        .map(|(name, _, node)| (name, collector.collect(Some(node), &path.key(name))));
+    let groups = groups.into_iter().map(|(name, place, node)| Group {
+        name: name.to_owned(),
+        place,
+        patches: collector.collect(Some(node), &path.key(name)),
+    });
     SharedPatches {
         manifests,
         all_machines,
@@ -194,7 +197,7 @@ fn collect_shared_patches<'n>(
 fn parse_machines(
     collector: &mut PatchCollector<'_>,
     root: &YamlNode,
-    shared: &SharedPatches<'_>,
+    shared: &SharedPatches,
 ) -> Vec<MachineEntry> {
     let path = DocumentPath::root().key("machines");
     let node = root.get("machines");
@@ -238,7 +241,7 @@ fn parse_machine(
     collector: &mut PatchCollector<'_>,
     (name, place, node): super::fields::Entry<'_>,
     path: &DocumentPath,
-    shared: &SharedPatches<'_>,
+    shared: &SharedPatches,
 ) -> Option<MachineEntry> {
     let fields = &mut collector.fields;
     if let Err(error) = name.parse::<Hostname>() {
@@ -306,7 +309,7 @@ fn parse_machine(
             }
             Some(indexes) => patches.extend(indexes),
             None => {
-                let names: Vec<_> = shared.groups.iter().map(|(name, _)| *name).collect();
+                let names: Vec<_> = shared.groups.iter().map(|one| one.name.as_str()).collect();
                 let message = format!("there is no group named {}", quote_and_truncate(group));
                 fields.reject(
                     place,

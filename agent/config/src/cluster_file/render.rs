@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 
 use super::changes::hidden_fields_comment;
 use super::includes::{nest, node_at};
+use super::manifests::MANIFEST_HINT;
 use super::{ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState};
 use crate::generate::{ClusterGenerationInput, NodeHostnameAndRole, render_machine_config_yaml};
 use crate::machine::MachineConfig;
 use crate::merge::{apply_merge_patch, fill_missing_fields};
 use crate::path::DocumentPath;
 use crate::problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
-use crate::types::{Endpoint, Role};
+use crate::types::{ComponentImageSource, Endpoint, Role};
+use crate::variables::{VARIABLE_HINT, has_variable};
 use crate::write::YamlWriter;
 use crate::yaml::{self, SourcePosition, YamlNode, YamlValue};
 
@@ -29,21 +31,23 @@ pub struct RenderedConfig {
 }
 
 impl ClusterDefinition {
-    /// Renders the config of every machine that is present, in the file's order.
+    /// Renders the config of every machine that is present, in the file's order, and passes each
+    /// valid config to `visit`. The configs of a large cluster may not fit in memory together.
     ///
     /// # Errors
     ///
     /// Returns all problems. A problem in a shared patch is listed once.
-    pub fn render_all(
+    pub fn render_each(
         &self,
         cluster_id: &str,
-    ) -> Result<Vec<RenderedConfig>, Vec<ClusterFileProblem>> {
+        mut visit: impl FnMut(&MachineEntry, RenderedConfig),
+    ) -> Result<(), Vec<ClusterFileProblem>> {
         let shared = self.generation_input();
-        let (mut configs, mut problems) = (Vec::new(), Vec::<ClusterFileProblem>::new());
+        let mut problems = Vec::<ClusterFileProblem>::new();
         let mut seen = BTreeSet::new();
         for machine in self.present_machines() {
             match self.render_with(&shared, machine, cluster_id, None) {
-                Ok(config) => configs.push(config),
+                Ok(config) => visit(machine, config),
                 Err(found) => problems.extend(found.into_iter().filter(|problem| {
                     let at_machine = (&problem.file, problem.error.line)
                         == (&machine.location.file, machine.location.line);
@@ -59,11 +63,32 @@ impl ClusterDefinition {
             }
         }
         if problems.is_empty() {
-            Ok(configs)
+            Ok(())
         } else {
             problems.sort();
             Err(problems)
         }
+    }
+
+    /// Renders one machine's config.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the config is not valid.
+    pub fn render(
+        &self,
+        machine: &MachineEntry,
+        cluster_id: &str,
+    ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
+        self.render_with(&self.generation_input(), machine, cluster_id, None)
+    }
+
+    /// Returns the warnings that belong to no machine's config, such as unused groups.
+    #[must_use]
+    pub fn warnings(&self, cluster_id: &str) -> Vec<String> {
+        let mut warnings = self.unused_group_warnings(cluster_id);
+        warnings.extend_from_slice(&self.parse_warnings);
+        warnings
     }
 
     /// Renders one machine's config with another `cluster.kubernetesVersion` than the file's.
@@ -119,6 +144,31 @@ impl ClusterDefinition {
         cluster_id: &str,
         kubernetes_version: Option<&str>,
     ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
+        let all: Vec<_> = machine
+            .patches
+            .iter()
+            .map(|index| &self.patches[*index])
+            .collect();
+        let mut needed = all.clone();
+        needed.retain(|patch| machine.role.is_control_plane() || !patch.is_control_plane_file);
+        match self.merge(shared, machine, &needed, cluster_id, kubernetes_version) {
+            // A machine refuses a flag that names a missing file, even for a component that the
+            // machine does not run.
+            Err(_) if needed.len() < all.len() => {
+                self.merge(shared, machine, &all, cluster_id, kubernetes_version)
+            }
+            result => result,
+        }
+    }
+
+    fn merge(
+        &self,
+        shared: &ClusterGenerationInput,
+        machine: &MachineEntry,
+        patches: &[&super::Patch],
+        cluster_id: &str,
+        kubernetes_version: Option<&str>,
+    ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
         let mut document = generated_fields(shared, &machine.name, machine.role, cluster_id);
         if let Some(ip) = machine
             .node_ip
@@ -128,7 +178,7 @@ impl ClusterDefinition {
             apply_merge_patch(&mut document, text_patch(&keys, &ip.to_string()));
         }
         let (mut warnings, mut hidden) = (Vec::new(), Vec::new());
-        for patch in machine.patches.iter().map(|index| &self.patches[*index]) {
+        for patch in patches {
             self.find_dropped_entries(&document, &patch.root, &DocumentPath::root(), &mut warnings);
             apply_merge_patch(&mut document, patch.root.clone());
             remove_nulls(&mut document);
@@ -145,10 +195,28 @@ impl ClusterDefinition {
             .map_err(|errors| self.trace_problems(errors, &text, &document, machine))?
             .config;
         self.check_identity(&config, &document, machine)?;
+        warnings.extend(self.fixed_patch_version_warning(&config, &document));
         Ok(RenderedConfig {
             text: text.into(),
             config,
             warnings,
+        })
+    }
+
+    fn fixed_patch_version_warning(
+        &self,
+        config: &MachineConfig,
+        document: &YamlNode,
+    ) -> Option<String> {
+        let place = document.get("cluster")?.get("kubernetesVersion")?.place;
+        let version = config.configured_kubernetes_version();
+        let is_embedded = matches!(config.component_source, ComponentImageSource::Embedded);
+        (is_embedded && !config.allows_any_patch).then(|| {
+            format!(
+                "{}: cluster.kubernetesVersion is {version}, which an OS image with another patch version refuses; write {}",
+                self.sources.locate_or_root(place),
+                version.to_minor_string()
+            )
         })
     }
 
@@ -201,54 +269,23 @@ impl ClusterDefinition {
             let location = origin.and_then(|place| self.sources.locate(place));
             let name = self.sources.locate(self.name_place);
             let location = location.or(name.filter(|_| error.path == "cluster.name"));
-            let scrubbed = ValueError {
+            let mut scrubbed = ValueError {
                 message: self.scrub(error.message),
                 hint: error.hint.map(|hint| self.scrub(hint)),
                 conflicts_with_pod_subnet: false,
             };
+            let mut manifests = self.sources.manifests.iter();
+            let line = text.lines().nth(place.line.saturating_sub(1));
+            if let Some((_, file)) = manifests.find(|(entry, _)| Some(*entry) == origin) {
+                scrubbed.message = format!("{file}: {}", scrubbed.message);
+                scrubbed.hint = Some(MANIFEST_HINT.to_owned());
+            } else if line.is_some_and(has_variable) {
+                scrubbed.hint = Some(VARIABLE_HINT.to_owned());
+            }
             let location = location.as_ref().unwrap_or(&machine.location);
             location.problem(&error.path, scrubbed)
         };
         errors.into_iter().map(trace).collect()
-    }
-
-    /// Adds a warning for each list whose entries `patch` drops. Other tools append to lists, so
-    /// users may expect that.
-    fn find_dropped_entries(
-        &self,
-        current: &YamlNode,
-        patch: &YamlNode,
-        path: &DocumentPath,
-        warnings: &mut Vec<String>,
-    ) {
-        let dropped = match (&current.body, &patch.body) {
-            (YamlValue::Map(_), YamlValue::Map(entries)) => {
-                for (key, value) in entries {
-                    let name = key.text.as_deref().unwrap_or_default();
-                    if let Some(existing) = current.get(name) {
-                        self.find_dropped_entries(existing, value, &path.key(name), warnings);
-                    }
-                }
-                0
-            }
-            // An empty list clears the field on purpose.
-            (_, YamlValue::List(new)) if new.is_empty() => 0,
-            (YamlValue::Map(old), YamlValue::List(_)) => old.len(),
-            (YamlValue::List(old), YamlValue::List(_) | YamlValue::Map(_)) => {
-                let new = patch.list_entries();
-                let is_kept = |entry| new.iter().any(|other| same_value(entry, other));
-                old.iter().filter(|entry| !is_kept(entry)).count()
-            }
-            _ => 0,
-        };
-        if dropped > 0
-            && let Some(earlier) = self.sources.locate(current.place)
-        {
-            warnings.push(format!(
-                "{}: {path} replaces the list from {earlier} and drops {dropped} of its entries; lists are not merged",
-                self.sources.locate_or_root(patch.place)
-            ));
-        }
     }
 }
 

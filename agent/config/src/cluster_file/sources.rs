@@ -11,10 +11,13 @@ use machine_pki::{REDACTED, Secret};
 
 use crate::problem::{ConfigValidationError, ValueError};
 use crate::read::{MAX_CONFIG_SIZE, checked_utf8_text};
-use crate::yaml::{self, SourcePosition, YamlNode, YamlValue};
+use crate::yaml::{self, SourcePosition, TreeSize, YamlNode, YamlValue};
 
 /// The size of a file's range of line numbers. No file within the size limit has this many lines.
 const LINES_PER_FILE: usize = 2 * MAX_CONFIG_SIZE;
+
+/// The maximum memory for all parsed files, after their aliases are expanded.
+const MAX_EXPANDED_BYTES: usize = 64 * 1024 * 1024;
 
 /// Shorter values of an encrypted file are not removed from messages, because they would also
 /// match ordinary words.
@@ -64,6 +67,9 @@ pub struct ClusterFileProblem {
 #[derive(Default)]
 pub(super) struct Sources {
     files: Vec<PathBuf>,
+    expanded_bytes: usize,
+    /// The position and the file name of each entry of `manifests`.
+    pub(super) manifests: Vec<(SourcePosition, String)>,
     pub(super) hidden_values: HiddenValues,
 }
 
@@ -92,9 +98,20 @@ impl Sources {
         if !problems.is_empty() {
             return Err(problems.into_iter().map(in_file).collect());
         }
+        for document in &documents {
+            self.expanded_bytes += TreeSize::of(document).bytes;
+        }
+        if self.expanded_bytes > MAX_EXPANDED_BYTES {
+            let errors = crate::ConfigValidationErrors::for_whole_input(
+                "the patches expand to more than 64 MiB in total",
+                "use fewer aliases of large values",
+            );
+            return Err(errors.into_iter().map(in_file).collect());
+        }
         self.files.push(path.to_owned());
         documents.retain(|document| !document.is_null());
         for document in &mut documents {
+            super::merge_warnings::mark_missing_values(document, text);
             document.shift_lines(self.files.len() * LINES_PER_FILE);
         }
         Ok(documents)

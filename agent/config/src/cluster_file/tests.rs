@@ -57,7 +57,11 @@ fn render_text(text: &str, files: &[(&str, &str)]) -> Result<Vec<RenderedConfig>
             .collect(),
     );
     ClusterDefinition::parse(Path::new("cluster.yaml"), text.as_bytes(), &files)
-        .and_then(|cluster| cluster.render_all(ID))
+        .and_then(|cluster| {
+            let mut configs = Vec::new();
+            cluster.render_each(ID, |_, config| configs.push(config))?;
+            Ok(configs)
+        })
         .map_err(|problems| {
             let line = |one: &ClusterFileProblem| format!("{}:{}\n", one.file.display(), one.error);
             problems.iter().map(line).collect()

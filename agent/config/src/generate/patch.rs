@@ -6,6 +6,7 @@ use super::{ClusterGenerationInput, GenerateError, NodeHostnameAndRole};
 use crate::merge::{apply_merge_patch, field_mut, fill_missing_fields, retain_fields};
 use crate::path::DocumentPath;
 use crate::problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
+use crate::unusable_content::{find_unusable_value, git_leftover_error};
 use crate::write::YamlWriter;
 use crate::yaml::{self, SourcePosition, YamlNode, YamlValue};
 
@@ -58,10 +59,11 @@ pub(super) fn apply_patches(
     for patch in patches {
         // A templated patch may be empty.
         if !parse_documents(&patch.name, patch.text.expose())?.is_empty() {
-            apply_merge_patch(
-                &mut document,
-                parse_single_mapping(&patch.name, patch.text.expose())?,
-            );
+            let root = parse_single_mapping(&patch.name, patch.text.expose())?;
+            if let Some((place, path, error)) = find_unusable_value(&root) {
+                return Err(patch_error_at(&patch.name, place, &path.to_string(), error));
+            }
+            apply_merge_patch(&mut document, root);
         }
     }
     let mut out = YamlWriter::empty();
@@ -126,6 +128,10 @@ fn collect_positions(
 }
 
 fn parse_documents(name: &str, text: &str) -> Result<Vec<YamlNode>, GenerateError> {
+    if let Some(error) = git_leftover_error("the file", text) {
+        let start = SourcePosition { line: 1, column: 1 };
+        return Err(patch_error_at(name, start, "", error));
+    }
     let mut problems = Vec::new();
     let mut roots = yaml::parse(text, &mut problems);
     roots.retain(|root| !root.is_null());

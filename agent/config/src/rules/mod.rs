@@ -188,7 +188,7 @@ pub(crate) fn validate_machine_config(
     let version_at = DocumentPath::root().key("cluster").key("kubernetesVersion");
     let minor = KubernetesVersion::parse_without_patch(&cluster.kubernetes_version);
     let version =
-        minor.or_else(|| report.parse_or_report(&version_at, &cluster.kubernetes_version));
+        minor.or_else(|| parse_full_version(&cluster.kubernetes_version, &version_at, report));
     let kubelet = kubelet::validate(
         machine.kubelet,
         &at.key("kubelet"),
@@ -268,4 +268,21 @@ pub(crate) fn validate_machine_config(
         component_source: cluster.component_source?,
         allow_scheduling_on_control_planes: cluster.allow_scheduling_on_control_planes,
     })
+}
+
+/// Parses a version with a patch number. For a minor version that lacks its `v`, the hint proposes
+/// no patch number, because the OS image determines that number.
+fn parse_full_version(
+    text: &str,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<KubernetesVersion> {
+    let minor = KubernetesVersion::parse_without_patch(&format!("v{text}"));
+    if minor.is_some_and(|minor| minor.is_at_least_minor(KubernetesVersion::OLDEST_SUPPORTED_MINOR))
+    {
+        let error = ValueError::new("is not a valid Kubernetes version");
+        report.reject_value(at, error.with_hint(format!("write v{text}")));
+        return None;
+    }
+    report.parse_or_report(at, text)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{SourcePosition, YamlKey, YamlNode, YamlValue};
+use super::{SourcePosition, TreeSize, YamlKey, YamlNode, YamlValue};
 
 /// The values that have a YAML anchor, by anchor ID.
 #[derive(Default)]
@@ -17,10 +17,10 @@ impl Anchors {
         }
     }
 
-    /// Returns the number of values under an anchor, or `None` if the anchored value is incomplete,
+    /// Returns the size of the value under an anchor, or `None` if the anchored value is incomplete,
     /// as with a recursive alias.
-    pub(super) fn anchored_node_count(&self, anchor: usize) -> Option<usize> {
-        self.0.get(&anchor).map(size)
+    pub(super) fn anchored_size(&self, anchor: usize) -> Option<TreeSize> {
+        self.0.get(&anchor).map(TreeSize::of)
     }
 
     /// Returns a copy of the anchored value, with `place` as its source position.
@@ -28,15 +28,6 @@ impl Anchors {
         let node = self.0.get(&anchor)?.clone();
         Some(YamlNode { place, ..node })
     }
-}
-
-fn size(node: &YamlNode) -> usize {
-    let below: usize = match &node.body {
-        YamlValue::List(entries) => entries.iter().map(size).sum(),
-        YamlValue::Map(entries) => entries.iter().map(|(_, node)| 1 + size(node)).sum(),
-        _ => 0,
-    };
-    1 + below
 }
 
 /// Expands the `<<` merge keys of a mapping. The mapping's own keys take precedence over merged

@@ -133,6 +133,32 @@ impl YamlNode {
         }
     }
 
+    /// Calls `visit` for each nested key and scalar, with its path below `path`.
+    pub(crate) fn visit_texts(
+        &self,
+        path: &DocumentPath,
+        visit: &mut dyn FnMut(&DocumentPath, SourcePosition, &str),
+    ) {
+        match &self.body {
+            YamlValue::Scalar { text, .. } => visit(path, self.place, text),
+            YamlValue::List(entries) => {
+                for (index, entry) in entries.iter().enumerate() {
+                    entry.visit_texts(&path.index(index), visit);
+                }
+            }
+            YamlValue::Map(entries) => {
+                for (key, value) in entries {
+                    let name = key.text.as_deref().unwrap_or_default();
+                    visit(path, key.place, name);
+                    // Every nested path copies the key, and messages truncate long keys anyway.
+                    let name: String = name.chars().take(64).collect();
+                    value.visit_texts(&path.key(&name), visit);
+                }
+            }
+            YamlValue::Unsupported => {}
+        }
+    }
+
     /// Returns the scalar's text, or `None` if this is not a scalar.
     pub fn text(&self) -> Option<&str> {
         match &self.body {

@@ -45,6 +45,9 @@ pub struct ClusterPlanArgs {
     /// Enrol a new machine under the name of an existing node or etcd member. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub replace: Vec<String>,
+    /// Install this machine from the installer image although a disk has an installation, whose data may be erased. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub erase_installation: Vec<String>,
     /// Reboot the machines that have settings which need a reboot, one at a time.
     #[arg(long)]
     pub reboot: bool,

@@ -9,6 +9,7 @@ mod compare;
 mod enrol;
 mod execute;
 mod extensions;
+mod installer;
 mod observed;
 mod plan;
 mod report;
@@ -89,11 +90,13 @@ impl ManagedCluster {
         if let Some(name) = selected
             .iter()
             .chain(&args.replace)
+            .chain(&args.erase_installation)
             .find(|name| !is_listed(name))
         {
             let message = format!("{} has no machine named {name}", file.path.display());
-            return Err(Failure::usage(message)
-                .with_next_step("give -n and --replace names from the file's machines"));
+            return Err(Failure::usage(message).with_next_step(
+                "give -n, --replace and --erase-installation names from the file's machines",
+            ));
         }
         // Naming every machine, to give their current addresses, is not a selection.
         let mut machines = file.definition.machines.iter();
@@ -146,6 +149,8 @@ impl ManagedCluster {
             selected: self.selected.clone(),
             bootstrap: args.bootstrap,
             replace: args.replace.iter().cloned().collect(),
+            erase_installation: args.erase_installation.iter().cloned().collect(),
+            removed_endpoints: self.file.removed_endpoints.clone(),
             reboot: args.reboot,
             can_read_codes,
             extension_files: (self.extensions.files.iter())

@@ -22,7 +22,8 @@ pub(super) fn print_required_container_images(
 ) -> Result<(), Failure> {
     let mut images = BTreeSet::new();
     let (paths, secrets) = (args.all_files(), args.secrets.as_deref());
-    for document in documents::read_configs_or_clusters(&paths, secrets, |_| Ok(()))? {
+    for document in documents::read_configs_or_clusters(&paths, secrets, &args.keys(), |_| Ok(()))?
+    {
         let config = &document.bundle.config;
         let secrets = match document.bundle.secrets {
             Some(secrets) => secrets,

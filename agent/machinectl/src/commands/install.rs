@@ -156,23 +156,6 @@ async fn install_with_code(
     Ok(MachineOutcome { target, result })
 }
 
-/// Whether a machine without a config runs from an installer image. Only such a machine lists its
-/// disks.
-pub(super) async fn runs_from_installer_image(link: &ApiConnection) -> Result<bool, Failure> {
-    let list_disks = async {
-        match link
-            .enrolment_client()
-            .install(InstallRequest::default())
-            .await
-        {
-            Ok(_) => Ok(true),
-            Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(false),
-            Err(status) => Err(link.grpc_status_to_failure("install", &status)),
-        }
-    };
-    link.with_call_timeout("install", list_disks).await
-}
-
 /// Installs one machine. Without a session, returns as soon as the machine reboots from its disk.
 pub(super) async fn install_machine(
     session: Option<(&Session, &Delivery)>,

@@ -15,6 +15,7 @@ use machine_plan::render::to_yaml;
 use serde_json::Value;
 
 use crate::args::RenderArgs;
+use crate::cluster_file::ClusterFile;
 use crate::documents::{self, ConfigDocument};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
@@ -33,19 +34,14 @@ const PLACEHOLDER_INTERFACE: &str = "eth0";
 
 /// Renders each given config to standard output or to a directory.
 pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
+    if let Some(name) = &args.machine_config {
+        return print_merged_config(args, name);
+    }
     let documents = documents::read_configs_or_clusters(
         &args.documents.all_files(),
         args.documents.secrets.as_deref(),
-        |cluster| {
-            if args.show_secrets || !cluster.definition.has_encrypted_includes() {
-                return Ok(());
-            }
-            let path = cluster.path.display();
-            Err(Failure::usage(format!(
-                "{path} includes encrypted files, whose values the rendered files would show"
-            ))
-            .with_next_step("to render the files in clear text, add --show-secrets"))
-        },
+        &args.documents.keys(),
+        |cluster| check_encrypted_includes(args, cluster),
     )?;
     let mut names = BTreeSet::new();
     let duplicate = documents
@@ -72,6 +68,36 @@ pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn check_encrypted_includes(args: &RenderArgs, cluster: &ClusterFile) -> Result<(), Failure> {
+    if args.show_secrets || !cluster.definition.has_encrypted_includes() {
+        return Ok(());
+    }
+    let path = cluster.path.display();
+    Err(Failure::usage(format!(
+        "{path} includes encrypted files, whose values the rendered files would show"
+    ))
+    .with_next_step("to render the files in clear text, add --show-secrets"))
+}
+
+fn print_merged_config(args: &RenderArgs, name: &str) -> Result<(), Failure> {
+    let (source, paths) = (&args.documents, args.documents.all_files());
+    let [path] = paths.as_slice() else {
+        return Err(
+            Failure::usage("--machine-config needs exactly one cluster file")
+                .with_next_step("pass only the cluster file, such as cluster.yaml"),
+        );
+    };
+    let cluster = ClusterFile::read(path, source.secrets.as_deref(), &source.keys())?;
+    check_encrypted_includes(args, &cluster)?;
+    let text = cluster.present_machine(name)?.1.text.expose();
+    if args.show_secrets {
+        return files::print_to_stdout(text);
+    }
+    let bundle = machine_config::parse_and_validate(text.as_bytes())
+        .map_err(|_| Failure::failed("cannot parse a rendered config again"))?;
+    files::print_to_stdout(&bundle.redacted_yaml())
 }
 
 fn desired_state(args: &RenderArgs, document: &ConfigDocument) -> Result<DesiredState, Failure> {

@@ -6,18 +6,30 @@ use machine_config::{ConfigValidationError, generate};
 use serde_json::{Value, json};
 
 use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
-use crate::cluster_file::ClusterFile;
+use crate::cluster_file::{ClusterFile, is_encrypted_file};
 use crate::documents::{self, ConfigDocument, InvalidFile, ParsedFile};
 use crate::failure::Failure;
+use crate::secrets_file::{DecryptedFile, SecretsFile, SecretsKeyArgs};
 use crate::{files, output};
 
 /// Validates each file and prints what it contains. An invalid file does not stop the others from
 /// being checked.
-pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &ConfigFileArgs,
+    no_secrets: bool,
+    output: OutputArgs,
+) -> Result<(), Failure> {
     let (mut earlier, mut refused) = (Vec::<ConfigDocument>::new(), Vec::new());
     let (mut lines, mut values) = (String::new(), Vec::new());
     let paths = documents::expand_dirs_to_yaml_files(args.all_files())?;
-    for found in documents::parse_files(&paths, args.secrets.as_deref())? {
+    let keys = (!no_secrets).then(|| args.keys());
+    for found in documents::parse_files(&paths, args.secrets.as_deref(), keys.as_ref())? {
+        let found = match (found, &keys) {
+            (Err(refusal), Some(keys)) if is_encrypted_file(&refusal.path) => {
+                read_encrypted_secrets(refusal, keys)
+            }
+            (found, _) => found,
+        };
         let (line, value) = match found {
             Ok(ParsedFile::Machine(document)) => {
                 let warnings = collect_warnings(&document, &earlier, args.secrets.as_deref());
@@ -65,6 +77,28 @@ pub(super) fn run(args: &ConfigFileArgs, output: OutputArgs) -> Result<(), Failu
     }
 }
 
+/// Validates an encrypted file as a secrets file. Any other content keeps its `refusal`.
+fn read_encrypted_secrets(
+    refusal: InvalidFile,
+    keys: &SecretsKeyArgs,
+) -> Result<ParsedFile, InvalidFile> {
+    let Err(failure) = SecretsFile::read(&refusal.path, keys) else {
+        return Ok(ParsedFile::Secrets(refusal.path));
+    };
+    let decrypted = DecryptedFile::read(&refusal.path, keys);
+    if decrypted.is_ok_and(|file| !machine_config::has_only_secrets(&file.bytes)) {
+        return Err(refusal);
+    }
+    Err(InvalidFile {
+        path: refusal.path,
+        failure: Failure {
+            kind: refusal.failure.kind,
+            ..failure
+        },
+        problems: Vec::new(),
+    })
+}
+
 /// Prints a cluster file's warnings, and returns its summary line and its JSON.
 fn describe_cluster(cluster: &ClusterFile, output: OutputArgs) -> (String, Value) {
     let (path, name, warnings) = (&cluster.path, &cluster.definition.name, cluster.warnings());
@@ -75,8 +109,9 @@ fn describe_cluster(cluster: &ClusterFile, output: OutputArgs) -> (String, Value
         crate::tell!("warning: {warning}");
     }
     let machines: Vec<_> = cluster
-        .present_configs()
-        .map(|(machine, _)| &machine.name)
+        .definition
+        .present_machines()
+        .map(|machine| &machine.name)
         .collect();
     let line = format!(
         "{}: valid: cluster {name} with {}, Kubernetes v1.{}\n",
@@ -179,6 +214,9 @@ fn collect_warnings(
         ));
     }
     found.extend(machine_config::warnings(config));
+    found.extend(machine_config::variables::variable_warnings(
+        document.stream.expose(),
+    ));
     found
 }
 

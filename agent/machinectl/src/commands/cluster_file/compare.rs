@@ -23,7 +23,7 @@ impl ManagedCluster {
     ) -> Result<RenderedConfig, Failure> {
         let file = &self.file;
         let Some(version) = held_version else {
-            let config = file.configs.get(&entry.name).cloned();
+            let config = file.configs.render(&entry.name);
             return config.ok_or_else(|| Failure::failed(format!("{} has no config", entry.name)));
         };
         let (definition, id) = (&file.definition, &file.default_cluster_id);

@@ -7,8 +7,9 @@ use machine_config::cluster_file::MachineEntry;
 use machine_pki::code::EnrolmentCode;
 
 use super::execute::Executor;
+use super::installer::installed_disks;
 use super::observed::Found;
-use super::plan::{Phase, Step};
+use super::plan::{Blocker, Phase, Step};
 use crate::args::{InstallArgs, OutputArgs};
 use crate::cluster_file::target_of;
 use crate::commands::apply::read_enrolment_code;
@@ -120,7 +121,12 @@ impl Executor<'_> {
             ))
             .with_next_step("run machinectl apply again"));
         }
-        let sent = if install::runs_from_installer_image(&link).await? {
+        let sent = if let Some(disks) = installed_disks(&link).await? {
+            // The survey cannot list the disks of a machine that shows an enrolment code.
+            if !disks.is_empty() && !self.args.plan.erase_installation.contains(&entry.name) {
+                let blocker = Blocker::already_installed(&entry.name, &disks);
+                return Err(Failure::refused(blocker.message).with_next_step(blocker.next));
+            }
             let args = install_args(self.args.timeout);
             Box::pin(install::install_machine(
                 None,

@@ -16,10 +16,8 @@ use crate::failure::Failure;
 /// Opens the files in `extensionFiles` and, if a config names an extension, those beside the release.
 pub(super) fn open_files(file: &ClusterFile) -> Result<Delivery, Failure> {
     let files = ExtensionFiles::open(&file.definition.extension_files)?;
-    let mut delivery = Delivery::new(
-        files,
-        file.configs.values().map(|rendered| &rendered.config),
-    );
+    let names = file.configs.extension_names().cloned().collect();
+    let mut delivery = Delivery { files, names };
     if let Some(release) = file
         .definition
         .release
@@ -36,9 +34,9 @@ pub(super) fn open_files(file: &ClusterFile) -> Result<Delivery, Failure> {
 
 /// Returns the names in a machine's config, as the cluster file has it.
 pub(super) fn wanted_by(cluster: &ManagedCluster, entry: &MachineEntry) -> Vec<String> {
-    let rendered = cluster.file.configs.get(&entry.name);
-    rendered
-        .map(|rendered| rendered.config.hardware().extensions.clone())
+    let summary = cluster.file.configs.summary(&entry.name);
+    summary
+        .map(|summary| summary.extensions.clone())
         .unwrap_or_default()
 }
 
@@ -49,11 +47,10 @@ pub(super) async fn observe(
     link: &ApiConnection,
 ) -> Result<MachineExtensions, Failure> {
     let Delivery { files, names } = &cluster.extensions;
-    let rendered = cluster
-        .file
-        .configs
-        .get(&entry.name)
-        .filter(|_| !names.is_empty());
+    if names.is_empty() {
+        return Ok(MachineExtensions::default());
+    }
+    let rendered = cluster.file.configs.get(&entry.name);
     let needs = rendered.map(|rendered| Needs::of_config(&rendered.config, names));
     let Some(needs) = needs.filter(|needs| !needs.wanted.is_empty() || needs.shared.is_some())
     else {

@@ -38,6 +38,10 @@ pub(super) enum Found {
     Configured(Box<ConfiguredMachine>),
     /// The machine has no config, and has an enrolment bundle of this cluster.
     AwaitingWithBundle,
+    /// Like `AwaitingWithBundle`, on an installer image that has found installations on these disks.
+    InstalledInInstaller {
+        disks: Vec<String>,
+    },
     /// The machine has no config, and shows an enrolment code on its console.
     AwaitingWithCode,
     /// The certificate is not this machine's, for example because it is from another cluster.
@@ -158,7 +162,9 @@ impl SurveyedMachine {
     pub(super) fn awaits_enrolment(&self) -> bool {
         matches!(
             self.found,
-            Found::AwaitingWithBundle | Found::AwaitingWithCode
+            Found::AwaitingWithBundle
+                | Found::InstalledInInstaller { .. }
+                | Found::AwaitingWithCode
         )
     }
 
@@ -176,7 +182,7 @@ impl Found {
     pub(super) fn as_str(&self) -> &'static str {
         match self {
             Self::Configured(_) => "configured",
-            Self::AwaitingWithBundle => "awaiting-enrolment",
+            Self::AwaitingWithBundle | Self::InstalledInInstaller { .. } => "awaiting-enrolment",
             Self::AwaitingWithCode => "awaiting-code",
             Self::Untrusted { .. } => "untrusted",
             Self::Unreachable { .. } => "unreachable",

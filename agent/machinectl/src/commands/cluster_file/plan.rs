@@ -1,5 +1,6 @@
 //! Decides which steps make a cluster match its file, and what forbids them. Planning is pure.
 
+mod data_loss;
 mod extensions;
 mod guards;
 #[cfg(test)]
@@ -29,6 +30,10 @@ pub(super) struct Goal {
     pub(super) selected: Option<BTreeSet<String>>,
     pub(super) bootstrap: bool,
     pub(super) replace: BTreeSet<String>,
+    /// The machines that may be installed although a disk has an installation.
+    pub(super) erase_installation: BTreeSet<String>,
+    /// The machines that are removed or gone although they are the Kubernetes API endpoint.
+    pub(super) removed_endpoints: BTreeSet<String>,
     pub(super) reboot: bool,
     /// Whether enrolment codes are available, from a terminal or from console logs.
     pub(super) can_read_codes: bool,
@@ -98,6 +103,8 @@ pub(super) enum BlockerKind {
     UnlistedControlPlane,
     MissingExtension,
     ExtensionsFailed,
+    AlreadyInstalled,
+    EndpointRemoved,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -163,6 +170,8 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.postpone_needless_waits();
     planner.plan.steps.sort_by_key(|step| step.phase);
     planner.check_names();
+    planner.check_endpoint();
+    planner.check_installations();
     let mut plan = planner.plan;
     // Machines reboot during a rollout, so the rest is evaluated only after the rollout.
     if plan

@@ -2,8 +2,8 @@
 //! changes nothing, and sends secrets only to machines that already have a config.
 
 use futures_util::StreamExt;
+use machine_config::KubernetesVersion;
 use machine_config::cluster_file::{MachineEntry, MachineState};
-use machine_config::{KubernetesVersion, NetworkAddon};
 use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{
@@ -12,7 +12,7 @@ use machined_proto::v1::{
 };
 
 use super::observed::{ConfiguredMachine, Found, Survey, SurveyedMachine};
-use super::{ManagedCluster, compare, extensions};
+use super::{ManagedCluster, compare, extensions, installer};
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::failure::{Failure, FailureKind};
@@ -61,8 +61,8 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
         ))
     });
     let runs_etcd = |machine: &SurveyedMachine| {
-        let config = cluster.file.configs.get(&machine.name);
-        config.is_some_and(|rendered| rendered.config.has_etcd_member())
+        let config = cluster.file.configs.summary(&machine.name);
+        config.is_some_and(|summary| summary.has_etcd_member)
     };
     let members = query_any(cluster, &machines, runs_etcd, async |link| {
         let mut client = link.machine_client();
@@ -160,10 +160,10 @@ impl ManagedCluster {
 
     /// Whether a machine's node can become Ready without a network add-on that the user installs.
     pub(super) fn expects_ready(&self, name: &str) -> bool {
-        self.file.configs.get(name).is_some_and(|rendered| {
-            let has_network = !matches!(rendered.config.network_addon(), NetworkAddon::None);
-            has_network && rendered.config.role().is_kubernetes_node()
-        })
+        self.file
+            .configs
+            .summary(name)
+            .is_some_and(|summary| summary.expects_ready)
     }
 }
 
@@ -203,7 +203,11 @@ async fn identify(
     upgrade_is_pending: bool,
 ) -> Found {
     let failure = match cluster.session.connect_allow_unconfigured(target).await {
-        Ok(link) if link.awaits_enrolment() => return Found::AwaitingWithBundle,
+        Ok(link) if link.awaits_enrolment() => match installer::installed_disks(&link).await {
+            Ok(Some(disks)) if !disks.is_empty() => return Found::InstalledInInstaller { disks },
+            Ok(_) => return Found::AwaitingWithBundle,
+            Err(failure) => failure,
+        },
         Ok(link) if link.is_configured() => {
             match Box::pin(observe(cluster, entry, &link, upgrade_is_pending)).await {
                 Ok(machine) => return Found::Configured(Box::new(machine)),

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use machine_config::generate::NodeConfigAndSecrets;
-use machine_config::{ClusterSecrets, ConfigBundle, ConfigValidationErrors, Endpoint, IpNet, Role};
+use machine_config::{ClusterSecrets, ConfigBundle, ConfigValidationErrors, Endpoint, Role};
 
 use crate::args::GenConfigArgs;
+use crate::cluster_file::addresses::{self, MachineAddresses};
 use crate::failure::Failure;
 use crate::files;
 
@@ -24,6 +25,9 @@ pub(super) fn print_config_warnings(
         .filter_map(|node| machine_config::parse_and_validate(node.config.as_bytes()).ok());
     let all = configs.flat_map(|bundle| machine_config::warnings(&bundle.config));
     let mut lines: BTreeSet<String> = all.chain(members).collect();
+    for node in documents {
+        lines.extend(machine_config::variables::variable_warnings(&node.config));
+    }
     let ipv6 = |text: &String| text.matches(':').count() > 1;
     let mut named = args
         .control_planes
@@ -41,27 +45,25 @@ pub(super) fn print_config_warnings(
     }
 }
 
-/// Warns if the endpoint points at the only control plane but not at the API server's port. With
-/// several control planes, config validation gives the warning.
+/// Warns if the endpoint points at the only control plane but not at the API server's port.
 pub(super) fn warn_about_endpoint_port(text: &str, machines: &[(String, Role, IpAddr)]) {
     let Ok(endpoint) = text.parse::<Endpoint>() else {
         return;
     };
-    let port = Endpoint::DEFAULT_KUBERNETES_API_PORT;
-    let servers = machines
-        .iter()
-        .filter(|(_, role, _)| *role == Role::ControlPlane);
-    // A control plane on a loopback address is reached through a forwarded port, so any port is
-    // valid.
-    if let [(name, _, ip)] = servers.collect::<Vec<_>>()[..]
-        && endpoint.ip() == Some(*ip)
-        && !ip.is_loopback()
-        && endpoint.port() != port
-    {
-        crate::tell!(
-            "warning: the endpoint {endpoint} points at {name}, which serves the Kubernetes API only on port {port}"
-        );
+    if let Some(warning) = addresses::endpoint_port_warning(&endpoint, &to_addresses(machines)) {
+        crate::tell!("warning: {warning}");
     }
+}
+
+fn to_addresses(machines: &[(String, Role, IpAddr)]) -> Vec<MachineAddresses> {
+    let each = machines.iter().map(|(name, role, ip)| MachineAddresses {
+        name: name.clone(),
+        role: *role,
+        ips: BTreeSet::from([*ip]),
+        host: None,
+        location: None,
+    });
+    each.collect()
 }
 
 /// Fails if two configs have the same name or address, for example because one patch set it for
@@ -101,45 +103,20 @@ pub(super) fn check_subnets(
         return Ok(());
     };
     let config = &first.config;
-    let mut problems = Vec::new();
-    let ranges = [
-        ("pods", config.pod_subnets()),
-        ("services", config.service_subnets()),
-    ];
-    for (name, role, ip) in machines {
+    for (name, _, ip) in machines {
         if config.virtual_ips().any(|shared| shared == *ip) {
             return Err(virtual_ip_conflict_error(name));
         }
-        let inside = |(_, nets): &&(&str, &[IpNet])| nets.iter().any(|net| net.contains(ip));
-        if let Some((purpose, nets)) = ranges.iter().find(inside) {
-            let nets: Vec<_> = nets.iter().map(ToString::to_string).collect();
-            problems.push(format!(
-                "the address {ip} of machine {name} is inside {}, the subnet for {purpose}",
-                nets.join(",")
-            ));
-        }
-        if *role != Role::ControlPlane && config.control_plane_endpoint().ip() == Some(*ip) {
-            // Only a warning, because the machine may also run a load balancer.
-            crate::tell!(
-                "warning: the Kubernetes API endpoint points at {name}, which does not serve the Kubernetes API because it is not a control plane"
-            );
-        }
+    }
+    let (endpoint, machines) = (config.control_plane_endpoint(), to_addresses(machines));
+    if let Some(warning) = addresses::endpoint_role_warning(endpoint, &machines) {
+        crate::tell!("warning: {warning}");
     }
     let nodes = new
         .iter()
         .filter(|node| node.role.is_kubernetes_node())
         .count();
-    let uses_node_subnets = config.network_addon().needs_per_node_pod_cidrs();
-    for net in config.pod_subnets().iter().filter(|_| uses_node_subnets) {
-        // The controller manager's default prefix length for each node's pod subnet.
-        let node_prefix_len: u8 = if net.addr().is_ipv4() { 24 } else { 64 };
-        let capacity = 1_usize << node_prefix_len.saturating_sub(net.prefix_len()).min(16);
-        if nodes > capacity {
-            problems.push(format!(
-                "the pod subnet {net} is too small for {nodes} nodes: it fits {capacity} nodes with a /{node_prefix_len} each"
-            ));
-        }
-    }
+    let problems = addresses::subnet_problems(config, &machines, nodes);
     match problems.first() {
         Some(first) if strict => Err(Failure::usage(first.clone()).with_next_step(
             "choose other ranges with --pod-subnet and --service-subnet, or pass --force to keep these",

@@ -442,3 +442,30 @@ fn extensions_that_one_machine_has_rolled_back_are_not_booted_on_the_next() {
     world.configured("w1").extensions.will_change = true;
     assert_eq!(world.steps(), "Reboot w1, Reboot w2");
 }
+
+#[test]
+fn installed_disk_is_erased_only_with_its_own_flag() {
+    for mut world in [World::new("c1"), World::running("c1 c2 c3")] {
+        let disks = vec!["/dev/sda has a machined installation".to_owned()];
+        world.machine("c1").found = Found::InstalledInInstaller { disks };
+        assert_eq!(world.blockers(), [BlockerKind::AlreadyInstalled]);
+        world.goal.bootstrap = true;
+        world.goal.replace.insert("c1".to_owned());
+        assert_eq!(world.blockers(), [BlockerKind::AlreadyInstalled]);
+        assert!(world.plan().blockers[0].message.contains("/dev/sda"));
+        world.goal.erase_installation.insert("c1".to_owned());
+        assert!(world.steps().contains("Enrol c1"));
+        assert!(world.plan().warnings.concat().contains("/dev/sda"));
+    }
+}
+
+#[test]
+fn machine_that_is_the_endpoint_is_not_removed() {
+    let mut world = World::running("c1 c2 c3");
+    world.goal.removed_endpoints.insert("c1".to_owned());
+    world.machine("c1").state = MachineState::Removed;
+    assert_eq!(world.blockers(), [BlockerKind::EndpointRemoved]);
+    world.machine("c1").state = MachineState::Gone;
+    world.power_off("c1");
+    assert_eq!(world.blockers(), [BlockerKind::EndpointRemoved]);
+}

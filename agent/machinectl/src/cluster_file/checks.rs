@@ -1,0 +1,192 @@
+//! Checks the machines of a cluster file against each other, one config at a time.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+
+use machine_config::cluster_file::{
+    ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState, RenderedConfig,
+};
+use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
+
+use super::addresses::{self, MachineAddresses, normalize_host};
+use super::target_of;
+
+/// The most machine names that one warning lists.
+const MAX_LISTED_NAMES: usize = 5;
+
+#[derive(Default)]
+pub(super) struct ClusterChecks {
+    pub(super) problems: Vec<ClusterFileProblem>,
+    pub(super) warnings: BTreeSet<String>,
+    /// The machines that are removed or gone although they are the endpoint.
+    pub(super) removed_endpoints: BTreeSet<String>,
+    first_config: Option<MachineConfig>,
+    machines: Vec<MachineAddresses>,
+    machines_by_warning: BTreeMap<String, Vec<String>>,
+    static_ip_owners: HashMap<IpAddr, String>,
+    address_owners: HashMap<(String, u16), String>,
+    etcd_members: usize,
+}
+
+impl ClusterChecks {
+    /// Checks a present machine against the earlier ones.
+    pub(super) fn add(&mut self, machine: &MachineEntry, rendered: RenderedConfig) {
+        let (name, config) = (&machine.name, &rendered.config);
+        let first = self.first_config.get_or_insert_with(|| config.clone());
+        for (field, ..) in machine_config::mismatched_cluster_settings(first, config) {
+            self.warnings.insert(format!(
+                "{field} differs between {} and {name}; all machines of a cluster must agree on it",
+                first.hostname()
+            ));
+        }
+        if minor_of(config) != self.kubernetes_minor() {
+            self.reject(
+                machine,
+                "the Kubernetes minor version differs from that of the first machine",
+                "set cluster.kubernetesVersion once, in config",
+            );
+        }
+        self.check_unique_addresses(machine, config);
+        if machine.role.holds_ca_keys()
+            && machine
+                .cluster_ip()
+                .is_some_and(|ip| !config.is_allowed_node_ip(ip))
+        {
+            self.warnings.insert(format!(
+                "{}: the address of {name} is outside machine.nodeAddress.subnets, but the other machines will use it; set nodeIP",
+                machine.location
+            ));
+        }
+        for warning in machine_config::warnings(config) {
+            self.machines_by_warning
+                .entry(warning)
+                .or_default()
+                .push(name.clone());
+        }
+        self.etcd_members += usize::from(config.has_etcd_member());
+        self.machines.push(addresses_of(machine, Some(config)));
+        self.warnings.extend(rendered.warnings);
+    }
+
+    pub(super) fn kubernetes_minor(&self) -> u16 {
+        self.first_config.as_ref().map_or(0, minor_of)
+    }
+
+    /// Adds the warnings that depend on all machines.
+    pub(super) fn finish(&mut self, definition: &ClusterDefinition, cluster_id: &str) {
+        let Some(config) = &self.first_config else {
+            return;
+        };
+        let (machines, warnings) = (&self.machines, &mut self.warnings);
+        for (warning, names) in &self.machines_by_warning {
+            warnings.insert(format!("{}: {warning}", list_names(names)));
+        }
+        let members = machine_config::etcd_member_count_warning(self.etcd_members);
+        warnings.extend(members.filter(|text| !self.machines_by_warning.contains_key(text)));
+        let nodes = machines.iter().filter(|one| one.role.is_kubernetes_node());
+        for problem in addresses::subnet_problems(config, machines, nodes.count()) {
+            warnings.insert(format!(
+                "{problem}; for a new cluster, choose another range in cluster.networking"
+            ));
+        }
+        let endpoint = config.control_plane_endpoint();
+        warnings.extend(addresses::endpoint_role_warning(endpoint, machines));
+        warnings.extend(addresses::endpoint_port_warning(endpoint, machines));
+        if addresses::is_served(endpoint, machines)
+            || config.virtual_ips().any(|ip| endpoint.ip() == Some(ip))
+        {
+            return;
+        }
+        let entries = definition.machines.iter();
+        for entry in entries.filter(|entry| entry.state != MachineState::Present) {
+            let rendered = definition.render(entry, cluster_id).ok();
+            if addresses_of(entry, rendered.as_ref().map(|one| &one.config)).is_endpoint(endpoint) {
+                warnings.insert(format!(
+                    "{}: the Kubernetes API endpoint {endpoint} points at {}, which is {}; {MOVE_ENDPOINT_HINT}",
+                    entry.location, entry.name, entry.state.as_str()
+                ));
+                self.removed_endpoints.insert(entry.name.clone());
+            }
+        }
+    }
+
+    fn check_unique_addresses(&mut self, machine: &MachineEntry, config: &MachineConfig) {
+        let name = &machine.name;
+        if config
+            .virtual_ips()
+            .any(|ip| machine.cluster_ip() == Some(ip))
+        {
+            self.reject(
+                machine,
+                "the machine has the same address as the virtual IP",
+                "choose an unused address for the virtual IP",
+            );
+        }
+        if let Some(target) = target_of(machine) {
+            let address = (normalize_host(&target.host), target.port);
+            if let Some(owner) = self.address_owners.insert(address, name.clone()) {
+                let message = format!("machine {owner} has the same address, {}", target.host);
+                self.reject(machine, &message, "give each machine a unique address");
+            }
+        }
+        for ip in static_ips(config) {
+            if let Some(owner) = self.static_ip_owners.insert(ip, name.clone()) {
+                self.reject(
+                    machine,
+                    &format!("the IP address {ip} is also in the config of {owner}"),
+                    "set static addresses in each machine's own config, not in a shared patch",
+                );
+            }
+        }
+    }
+
+    fn reject(&mut self, machine: &MachineEntry, message: &str, hint: &str) {
+        if self.problems.len() < ConfigValidationErrors::MAX_LISTED_PROBLEMS {
+            let path = format!("machines.{}", machine.name);
+            let error = ValueError::new(message).with_hint(hint);
+            self.problems.push(machine.location.problem(&path, error));
+        }
+    }
+}
+
+/// The advice for removing the machine that is the cluster's endpoint.
+pub const MOVE_ENDPOINT_HINT: &str = "change the endpoint first (docs/operations/endpoint.md), or give the address to a new control plane";
+
+fn minor_of(config: &MachineConfig) -> u16 {
+    config.configured_kubernetes_version().minor()
+}
+
+fn static_ips(config: &MachineConfig) -> BTreeSet<IpAddr> {
+    let interfaces = config.network().interfaces.iter();
+    let nets = interfaces.flat_map(|interface| &interface.addresses);
+    nets.map(|net| net.addr())
+        .chain(config.kubelet().node_ip)
+        .collect()
+}
+
+fn addresses_of(machine: &MachineEntry, config: Option<&MachineConfig>) -> MachineAddresses {
+    let target = target_of(machine);
+    let mut ips = config.map(static_ips).unwrap_or_default();
+    // An address with another port than the machine API's is forwarded.
+    let direct = target
+        .as_ref()
+        .filter(|target| target.port == machined_proto::PORT);
+    let direct = direct.and_then(|target| target.host.parse::<IpAddr>().ok());
+    ips.extend(machine.node_ip.or(direct));
+    MachineAddresses {
+        name: machine.name.clone(),
+        role: machine.role,
+        ips,
+        host: target.map(|target| normalize_host(&target.host)),
+        location: Some(machine.location.clone()),
+    }
+}
+
+fn list_names(names: &[String]) -> String {
+    match names.split_at_checked(MAX_LISTED_NAMES) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}

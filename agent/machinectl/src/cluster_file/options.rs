@@ -1,0 +1,102 @@
+//! Checks the values of a cluster file that are not part of any machine's config.
+
+use std::path::Path;
+
+use machine_config::ValueError;
+use machine_config::cluster_file::{ClusterDefinition, ClusterFileProblem};
+use machine_config::unusable_content::git_leftover_error;
+use machine_plan::release::OsVersion;
+
+use super::{parse_rollout_args, target_of};
+use crate::files;
+
+/// Git LFS pointers are smaller than this.
+const MAX_POINTER_BYTES: u64 = 1024;
+
+/// Checks the values that have the syntax of command-line arguments.
+pub(super) fn check_command_line_values(definition: &ClusterDefinition) -> Vec<ClusterFileProblem> {
+    let mut problems = Vec::new();
+    for machine in &definition.machines {
+        if machine.address.is_some() && target_of(machine).is_none() {
+            let error = ValueError::new("is not a valid address")
+                .with_hint("write HOST or HOST:PORT, without a scheme or a prefix length");
+            let path = format!("machines.{}.address", machine.name);
+            problems.push(machine.location.problem(&path, error));
+        }
+    }
+    if let Some(release) = &definition.release {
+        let version = release.version.parse::<OsVersion>().err();
+        let version = version.map(|error| ("release.version", error.to_string()));
+        let digest = release.digest.as_deref().map(crate::fetch::parse_digest);
+        let digest = digest
+            .and_then(Result::err)
+            .map(|failure| ("release.digest", failure.message));
+        for (path, why) in version.into_iter().chain(digest) {
+            problems.push(release.location.problem(path, ValueError::new(why)));
+        }
+    }
+    for option in &definition.rollout {
+        let argument = format!("{}={}", option.flag, option.value);
+        if let Err(why) = parse_rollout_args(vec!["release".into(), argument.into()]) {
+            let path = format!("rollout.{}", option.field);
+            problems.push(option.location.problem(&path, ValueError::new(why)));
+        }
+    }
+    problems
+}
+
+/// Warns about files and machines that the cluster file at `path` names, but that do not exist. A
+/// checkout may lack large files, and a cluster may have unlisted Nodes, so these are not errors.
+pub(super) fn missing_reference_warnings(
+    path: &Path,
+    definition: &ClusterDefinition,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(release) = &definition.release
+        && !release.file.to_string_lossy().contains("://")
+        && let Some(error) = file_error(&release.file)
+    {
+        warnings.push(format!("{}: release.file: {error}", release.location));
+    }
+    for file in &definition.extension_files {
+        if let Some(error) = file_error(file) {
+            warnings.push(format!("{}: extensionFiles: {error}", path.display()));
+        }
+    }
+    for option in definition
+        .rollout
+        .iter()
+        .filter(|option| option.field == "except")
+    {
+        for name in option.value.split(',') {
+            if definition
+                .machines
+                .iter()
+                .all(|machine| machine.name != name)
+            {
+                warnings.push(format!(
+                    "{}: rollout.except: the file has no machine named {name}; correct or remove the name",
+                    option.location
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+fn file_error(file: &Path) -> Option<ValueError> {
+    match file.metadata() {
+        Ok(metadata) if metadata.is_file() && metadata.len() < MAX_POINTER_BYTES => {
+            git_leftover_error(
+                &file.to_string_lossy(),
+                &std::fs::read_to_string(file).ok()?,
+            )
+        }
+        Ok(_) => None,
+        Err(error) => {
+            let why = files::describe_io_error(&error);
+            let message = format!("cannot read {}: {why}", file.display());
+            Some(ValueError::new(message).with_hint("correct the path, or download the file"))
+        }
+    }
+}
