@@ -10,7 +10,7 @@ groups:
       summary: "The machine API of {{ $labels.machine }} is unreachable."
       runbook: "Run machinectl health -n {{ $labels.machine }}, and check the machine's console."
   - alert: MachineCondition
-    expr: time() - machined_condition_since_seconds > 300
+    expr: time() - machined_condition_since_seconds{condition!="rotation-unfinished"} > 300
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.machine }}: {{ $labels.condition }} {{ $labels.object }}."
@@ -57,6 +57,13 @@ groups:
     annotations:
       summary: "The cluster's {{ $labels.ca }} expires in {{ $value | humanizeDuration }}."
       runbook: "A CA is not renewed automatically. Replace it with machinectl rotate start and machinectl rotate finish."
+  - alert: MachineRotationUnfinished
+    expr: count by (scope) (time() - machined_rotation_unfinished_since_seconds > 2 * 86400 or machined_rotation_unfinished_since_seconds{approved="forget"})
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "Machines still trust both the old and the new {{ $labels.scope }} CA."
+      runbook: "Old credentials still work. Run machinectl health for the command that continues the rotation."
   - alert: MachineRestartsPrograms
     expr: increase(machined_unit_restarts_total[1h]) > 5 or increase(machined_static_pod_restarts_total[1h]) > 5
     labels: {severity: warning}

@@ -201,3 +201,24 @@ tests:
       exp_annotations:
         summary: "The rollout of 1.2.0 has stopped because a machine failed."
         runbook: "Run machinectl rollout status for the machine, the reason and the next step."
+- interval: 4m
+  input_series:
+  - {series: 'machined_rotation_unfinished_since_seconds{machine="cp1",scope="kubernetes",approved="issue"}', values: '0x760'}
+  - {series: 'machined_rotation_unfinished_since_seconds{machine="cp1",scope="machine-api",approved="forget"}', values: '0x40'}
+  - {series: 'machined_condition_since_seconds{machine="cp1",condition="rotation-unfinished",object="kubernetes"}', values: '0x40'}
+  alert_rule_test:
+  - {eval_time: 2h, alertname: MachineCondition, exp_alerts: []}
+  - eval_time: 2h
+    alertname: MachineRotationUnfinished
+    exp_alerts:
+    - exp_labels: {severity: warning, scope: machine-api}
+      exp_annotations:
+        summary: "Machines still trust both the old and the new machine-api CA."
+        runbook: "Old credentials still work. Run machinectl health for the command that continues the rotation."
+  - eval_time: 50h
+    alertname: MachineRotationUnfinished
+    exp_alerts:
+    - exp_labels: {severity: warning, scope: kubernetes}
+      exp_annotations:
+        summary: "Machines still trust both the old and the new kubernetes CA."
+        runbook: "Old credentials still work. Run machinectl health for the command that continues the rotation."

@@ -26,6 +26,7 @@ mod reconcile;
 mod rollout;
 mod status;
 mod triggers;
+mod unfinished_rotation;
 mod wake;
 mod watch;
 mod watchdog;

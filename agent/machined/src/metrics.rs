@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use machine_node::host::pressure::ResourcePressure;
+use machine_plan::key_rotation::KeyRotationState;
 use machine_plan::mirror::status::{MirrorStatus, RaidMemberState};
 use machine_plan::observed::Probe;
 use machine_plan::rollout::{MachineUpgradeState, Rollout};
@@ -65,6 +66,7 @@ pub fn render(
     pressure: &[ResourcePressure],
     mirror: Option<&MirrorStatus>,
     cas: &[CaExpiry],
+    rotations: &KeyRotationState,
 ) -> String {
     let mut all = status_metrics(board);
     all.extend(observation_metrics(board));
@@ -77,6 +79,7 @@ pub fn render(
     all.extend(pressure_metrics(pressure));
     all.extend(mirror.into_iter().flat_map(raid_metrics));
     all.push(ca_expiry_metric(cas));
+    all.push(unfinished_rotation_metric(rotations));
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(all)));
     let mut text = String::new();
@@ -357,6 +360,21 @@ fn ca_expiry_metric(cas: &[CaExpiry]) -> Metric {
     )
 }
 
+fn unfinished_rotation_metric(rotations: &KeyRotationState) -> Metric {
+    let samples = rotations.unfinished().map(|(scope, rotation)| {
+        let labels = vec![
+            ("scope", scope.as_str().to_owned()),
+            ("approved", rotation.approval.up_to.as_str().to_owned()),
+        ];
+        (labels, seconds(rotation.since.saturating_mul(1000)))
+    });
+    gauge(
+        "machined_rotation_unfinished_since_seconds",
+        "Unix time at which a machine that trusts two CAs entered its current rotation pass.",
+        samples.collect(),
+    )
+}
+
 fn raid_metrics(mirror: &MirrorStatus) -> [Metric; 2] {
     let (mut in_sync, mut progress) = (Vec::new(), Vec::new());
     for array in &mirror.arrays {
@@ -433,7 +451,7 @@ mod tests {
             waiting: 2.5,
             stalled: 1.0,
         };
-        let text = render(&board, &[waited], None, &[]);
+        let text = render(&board, &[waited], None, &[], &KeyRotationState::default());
         let line = text
             .lines()
             .find(|line| line.starts_with("machined_condition_since_seconds{"));
@@ -459,11 +477,14 @@ mod tests {
     #[test]
     fn rollout_state_and_machine_counts_are_exported() {
         let board = StatusBoard::default();
-        assert!(!render(&board, &[], None, &[]).contains("machined_rollout"));
+        assert!(
+            !render(&board, &[], None, &[], &KeyRotationState::default())
+                .contains("machined_rollout")
+        );
         board.set_rollout(
             Rollout::from_json(include_str!("../../plan/src/rollout/tests/format-1.json")).ok(),
         );
-        let text = render(&board, &[], None, &[]);
+        let text = render(&board, &[], None, &[], &KeyRotationState::default());
         assert!(
             text.contains("machined_rollout{version=\"1.2.0\",state=\"stopped\"} 1"),
             "{text}"
@@ -493,14 +514,22 @@ mod tests {
             disks: Vec::new(),
         };
         let board = StatusBoard::default();
-        let text = render(&board, &[], Some(&mirror), &[]);
+        let text = render(
+            &board,
+            &[],
+            Some(&mirror),
+            &[],
+            &KeyRotationState::default(),
+        );
         for line in [
             "machined_raid_disks_in_sync{array=\"state\"} 1",
             "machined_raid_sync_ratio{array=\"state\"} 0.25",
         ] {
             assert!(text.contains(line), "{text}");
         }
-        assert!(!render(&board, &[], None, &[]).contains("machined_raid"));
+        assert!(
+            !render(&board, &[], None, &[], &KeyRotationState::default()).contains("machined_raid")
+        );
     }
 
     #[test]
@@ -509,7 +538,13 @@ mod tests {
             name: "etcdCA",
             not_after: 2_000_000_000,
         };
-        let text = render(&StatusBoard::default(), &[], None, &[ca]);
+        let text = render(
+            &StatusBoard::default(),
+            &[],
+            None,
+            &[ca],
+            &KeyRotationState::default(),
+        );
         assert!(
             text.contains("machined_ca_expiry_seconds{ca=\"etcdCA\"} 2000000000"),
             "{text}"

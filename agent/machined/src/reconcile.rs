@@ -29,6 +29,7 @@ use crate::ca_expiry::ca_expiry_conditions;
 use crate::fallback::{CrashingSettingsFallback, FallbackComponents};
 use crate::minors::MinorVersionTracker;
 use crate::status::{MachineStatus, ReconcilePass, StageStatus, StageVerdict, StatusBoard};
+use crate::unfinished_rotation::unfinished_rotation_conditions;
 use crate::wake::WakeSignal;
 use crate::watch::ConditionMonitor;
 use crate::watchdog::ReconcilerWatchdog;
@@ -225,6 +226,7 @@ impl Reconciler {
         }
         conditions.extend(mirror::degraded_condition());
         conditions.extend(ca_expiry_conditions(&entry.bundle, unix_seconds()));
+        conditions.extend(unfinished_rotation_conditions(&self.ledger.key_rotation()));
         conditions.extend(encryption::encryption_conditions());
         conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         self.watch

@@ -24,6 +24,8 @@ pub enum ConditionKind {
     ClockWrong,
     /// One of the cluster's CAs has expired or expires soon.
     CaExpiring,
+    /// The machine trusts both the old and the new CAs of a rotation.
+    RotationUnfinished,
     /// A systemd unit exits repeatedly.
     UnitCrashLoop,
     /// A static pod's container exits repeatedly.
@@ -86,13 +88,14 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
         Self::StateUnwritable,
         Self::ClockWrong,
         Self::CaExpiring,
+        Self::RotationUnfinished,
         Self::UnitCrashLoop,
         Self::PodCrashLoop,
         Self::PortInUse,
@@ -133,6 +136,7 @@ impl ConditionKind {
             Self::StateUnwritable => "state-unwritable",
             Self::ClockWrong => "clock-wrong",
             Self::CaExpiring => "ca-expiring",
+            Self::RotationUnfinished => "rotation-unfinished",
             Self::UnitCrashLoop => "unit-crash-loop",
             Self::PodCrashLoop => "pod-crash-loop",
             Self::PortInUse => "port-in-use",
@@ -185,6 +189,9 @@ impl ConditionKind {
             }
             Self::CaExpiring => {
                 "replace the CAs before that date, with machinectl rotate start and machinectl rotate finish"
+            }
+            Self::RotationUnfinished => {
+                "unless machinectl rollout status shows that the rotation is running, retire the old keys with machinectl rotate finish"
             }
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
             Self::PodCrashLoop => {

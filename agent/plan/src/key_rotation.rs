@@ -214,6 +214,13 @@ impl KeyRotationState {
         }
     }
 
+    /// Returns the rotations in which the machine trusts both the old and the new keys.
+    pub fn unfinished(&self) -> impl Iterator<Item = (&RotationScope, &ScopeRotation)> {
+        self.scopes.iter().filter(|(_, rotation)| {
+            matches!(rotation.pass, RotationPass::Trust | RotationPass::Issue)
+        })
+    }
+
     /// Whether the machine has entered a pass, so that an agent that ignores this state would use
     /// other keys.
     pub fn has_started(&self) -> bool {

@@ -42,6 +42,7 @@ pub(super) fn routes(board: Arc<StatusBoard>, ledger: Arc<Ledger>) -> Router {
                 &pressure::read_pressure(),
                 observe_mirror().as_ref(),
                 &cas.unwrap_or_default(),
+                &ledger.key_rotation(),
             ),
         )
     };
