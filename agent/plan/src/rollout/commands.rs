@@ -132,7 +132,7 @@ impl Rollout {
                 "take a new etcd backup, and recreate installer images, seeds and enrolment bundles"
             }
             RolloutPhase::Done if ends_with(RotationPass::Trust) => {
-                "restart all pods, then run machinectl rotate start again"
+                "run machinectl rotate start again, without --until; that command lists any pods that must be restarted first"
             }
             RolloutPhase::Done => {
                 "give everyone a new context and kubeconfig, then run machinectl rotate finish"

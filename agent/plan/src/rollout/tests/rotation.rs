@@ -342,3 +342,11 @@ fn record_has_format_3_and_no_keys() {
     );
     assert_eq!(Rollout::from_json(&text).unwrap(), rotation);
 }
+
+#[test]
+fn hint_after_the_trust_pass_does_not_advise_restarting_all_pods() {
+    let mut world = rotating(cluster(0, 1, 1), Trust, 0);
+    world.run_until_phase(RolloutPhase::Done);
+    let hint = world.record.operator_hint();
+    assert!(hint.starts_with("run machinectl rotate start"), "{hint}");
+}
