@@ -26,3 +26,12 @@ pub const PORT: u16 = 50_000;
 /// The gRPC metadata key that makes `EtcdStatus` measure the members' disks. It is not a request field,
 /// because a new field would break the Rust programs that write `EtcdStatusRequest {}`.
 pub const MEASURE_DISKS_KEY: &str = "measure-disks";
+
+/// The gRPC metadata key with which a `SignCertificate` request lists the fingerprints of the
+/// Kubernetes CAs that the caller trusts, separated by commas. If a rotation has retired all of
+/// these CAs, the request is refused.
+pub const TRUSTED_KUBERNETES_CAS_KEY: &str = "machined-trusted-kubernetes-cas";
+
+/// The gRPC metadata key that makes a dry run of `StartKeyRotation` also check for pods that a
+/// kubelet restart would fail. The value is ignored.
+pub const CHECK_POD_PLACEMENT_KEY: &str = "machined-check-pod-placement";

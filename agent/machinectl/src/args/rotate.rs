@@ -84,6 +84,9 @@ pub struct RotateKeysArgs {
     /// Retire the old service account key although pods have used tokens that they should have read again. Restart those pods first.
     #[arg(long)]
     pub accept_stale_tokens: bool,
+    /// Restart kubelets although they will fail the running pods that no longer match their node's labels. Implied by --now.
+    #[arg(long)]
+    pub accept_pod_failures: bool,
     /// Comma-separated workers, or nodes without an agent, that the rotation does not wait for. They lose access to the cluster.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub without: Vec<String>,

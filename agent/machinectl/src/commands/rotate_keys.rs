@@ -102,7 +102,7 @@ async fn choose_keys(
         .iter()
         .map(|scope| (*scope, RotationPass::Trust))
         .collect();
-    let planned = cluster.preflight(&goals, args, false).await?;
+    let planned = cluster.list_machines(&goals, args).await?;
     let holders = cluster.key_holders(&planned, local)?;
     let mut slowest_pass = RotationPass::Forget;
     for scope in scopes {

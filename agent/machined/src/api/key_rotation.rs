@@ -161,6 +161,10 @@ impl KeyRotationService for KeyRotationApi {
         &self,
         request: Request<v1::StartKeyRotationRequest>,
     ) -> RpcResult<v1::StartRolloutResponse> {
+        let checks_pods = request.get_ref().dry_run
+            && request
+                .metadata()
+                .contains_key(machined_proto::CHECK_POD_PLACEMENT_KEY);
         let (context, peer, request) = (self.0.clone(), peer_of(&request)?, request.into_inner());
         let goals = request.goals.iter();
         let goals = goals.map(|goal| parse_scope_and_pass(&goal.scope, &goal.pass));
@@ -186,6 +190,13 @@ impl KeyRotationService for KeyRotationApi {
                 request.new_keys,
             ));
             let started = started.await?;
+            if checks_pods
+                && let RolloutStartOutcome::New(planned) = &started
+                && let Some(why) = Box::pin(rollouts.describe_misplaced_pods(planned)).await?
+            {
+                let refused = RolloutStartOutcome::Refused(vec![why]);
+                return Ok(Response::new(messages::start_response(refused)));
+            }
             if !request.dry_run && matches!(started, RolloutStartOutcome::New(_)) {
                 let record = AuditRecord::new(&peer, "StartKeyRotation");
                 context.audit.log_change(record).await?;

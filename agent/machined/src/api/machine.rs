@@ -284,7 +284,6 @@ impl MachineService for MachineHandler {
         request: Request<v1::SignCertificateRequest>,
     ) -> RpcResult<v1::SignCertificateResponse> {
         let (this, peer) = (self.clone(), peer_of(&request)?);
-        let request = request.into_inner();
         run_to_completion(async move { this.sign_other_machines_csr(peer, request).await }).await
     }
 

@@ -50,9 +50,8 @@ pub(super) async fn fetch_kubelet_certificate(
 ) -> anyhow::Result<()> {
     let (connection, _) = connect(entry, identity_file, at).await?;
     let name = entry.bundle.config.hostname().as_str();
-    let signed =
-        signer::request_certificate(&connection, name, CertificatePurpose::KubeletClient).await?;
     let secrets = secrets(entry)?;
+    let signed = signer::request_kubelet_certificate(&connection, name, secrets).await?;
     if let Some(ca) = &secrets.kubernetes_ca {
         ensure_from_current_ca(ca, &signed, &connection)?;
     }

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 
 use machine_config::RotationScope;
-use machine_node::kube::{KubeClient, retired_keys};
+use machine_node::kube::{KubeClient, misplaced_pods, retired_keys};
 use machine_node::ledger::ConfigEntry;
 use machine_node::upgrade::rollout::{RolloutClient, cluster, record};
 use machine_plan::key_rotation::RotationPass;
-use machine_plan::rollout::{Rollout, RolloutRequest, RotationStep, describe_unfinished_rotation};
+use machine_plan::rollout::{
+    MachineUpgradeState, Rollout, RolloutRequest, RotationStep, describe_unfinished_rotation,
+};
 use tonic::Status;
 
 use super::RolloutController;
@@ -56,6 +58,32 @@ impl RolloutController {
             Ok(rollout) if dry_run => Ok(RolloutStartOutcome::New(rollout)),
             Ok(rollout) => self.write_new(&client, rollout, before).await,
         }
+    }
+
+    /// Returns a refusal that names the pods that the rollout's kubelet restarts would fail, if any.
+    pub async fn describe_misplaced_pods(
+        &self,
+        rollout: &Rollout,
+    ) -> Result<Option<String>, Status> {
+        let (_, client) = self.control_plane_client()?;
+        let nodes: Vec<_> = rollout
+            .machines
+            .iter()
+            .filter(|machine| machine.state != MachineUpgradeState::Skipped)
+            .map(|machine| machine.name.clone())
+            .collect();
+        let pods = misplaced_pods::list_misplaced_pods(&client, &nodes).await;
+        let pods = pods.map_err(|error| {
+            Status::unavailable(format!(
+                "cannot list the pods that a kubelet restart would fail: {error}"
+            ))
+        })?;
+        Ok((!pods.is_empty()).then(|| {
+            format!(
+                "a kubelet restart would fail these pods, whose node selector or required node affinity no longer matches their node: {}; restore the node labels, move the pods, or add --accept-pod-failures",
+                pods.join(", ")
+            )
+        }))
     }
 
     /// Checks the gate of a pass against this machine's ledger, a new list of the machines and new

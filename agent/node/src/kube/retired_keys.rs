@@ -72,7 +72,7 @@ struct ListedName {
 }
 
 /// Returns `NAMESPACE/NAME` of the objects in a collection for which `is_affected` returns `true`.
-async fn list_affected<T: DeserializeOwned>(
+pub(super) async fn list_affected<T: DeserializeOwned>(
     client: &KubeClient,
     (resource, field_selector): (&str, &str),
     is_affected: impl Fn(&T) -> bool,

@@ -15,6 +15,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
 /// Timeout for connecting and for each call. It is long because the control plane may be starting
@@ -92,11 +93,45 @@ pub async fn request_certificate(
     name: &str,
     purpose: v1::CertificatePurpose,
 ) -> anyhow::Result<WorkerCertAndKey> {
+    request_with_metadata(connection, name, purpose, MetadataMap::new()).await
+}
+
+/// Requests kubelet's client certificate. The request names the Kubernetes CAs in `secrets`, so that
+/// the control plane can refuse a worker whose CA is retired.
+pub async fn request_kubelet_certificate(
+    connection: &MachineConnection,
+    name: &str,
+    secrets: &ClusterSecrets,
+) -> anyhow::Result<WorkerCertAndKey> {
+    let mut metadata = MetadataMap::new();
+    if let Some(ca) = &secrets.kubernetes_ca {
+        let fingerprints = ca.trust_bundle().fingerprints().join(",");
+        metadata.insert(
+            machined_proto::TRUSTED_KUBERNETES_CAS_KEY,
+            fingerprints.parse()?,
+        );
+    }
+    request_with_metadata(
+        connection,
+        name,
+        v1::CertificatePurpose::KubeletClient,
+        metadata,
+    )
+    .await
+}
+
+async fn request_with_metadata(
+    connection: &MachineConnection,
+    name: &str,
+    purpose: v1::CertificatePurpose,
+    metadata: MetadataMap,
+) -> anyhow::Result<WorkerCertAndKey> {
     let signing_request = CsrWithKey::generate(name)?;
-    let request = v1::SignCertificateRequest {
+    let mut request = tonic::Request::new(v1::SignCertificateRequest {
         csr_pem: signing_request.csr_pem,
         purpose: purpose.into(),
-    };
+    });
+    *request.metadata_mut() = metadata;
     let response = MachineServiceClient::new(connection.channel.clone())
         .sign_certificate(request)
         .await

@@ -6,7 +6,8 @@ use std::time::Duration;
 use machine_config::{Role, RotationScope, SigningKeyKind, SigningKeys};
 use machine_pki::{inspect_certificate, is_issued_by, join_pem};
 use machine_plan::key_rotation::RotationPass;
-use machined_proto::v1;
+use machined_proto::{CHECK_POD_PLACEMENT_KEY, v1};
+use tonic::metadata::MetadataValue;
 
 use super::local_files::RotationFiles;
 use crate::args::{GlobalArgs, RotateKeysArgs};
@@ -99,6 +100,19 @@ impl RotatingCluster {
         .with_next_step("check the address; if the machine was reset, configure it or remove it from the cluster first"))
     }
 
+    /// Returns a rollout that lists the machines, without checking pods or earlier rotations.
+    pub async fn list_machines(
+        &mut self,
+        goals: &RotationGoals,
+        args: &RotateKeysArgs,
+    ) -> Result<v1::Rollout, Failure> {
+        let request = v1::StartKeyRotationRequest {
+            dry_run: true,
+            ..start_request(goals, args)
+        };
+        self.send_start_request(&request, false).await
+    }
+
     /// Runs the rollout's preflight checks, and returns the rollout that would start. `new_keys` is
     /// set if no machine has received the keys yet.
     pub async fn preflight(
@@ -112,7 +126,10 @@ impl RotatingCluster {
             new_keys,
             ..start_request(goals, args)
         };
-        self.send_start_request(&request).await
+        let checks_pods = goals.contains_key(&RotationScope::Kubernetes)
+            && !args.now
+            && !args.accept_pod_failures;
+        self.send_start_request(&request, checks_pods).await
     }
 
     pub async fn start_rollout(
@@ -120,7 +137,8 @@ impl RotatingCluster {
         goals: &RotationGoals,
         args: &RotateKeysArgs,
     ) -> Result<v1::Rollout, Failure> {
-        self.send_start_request(&start_request(goals, args)).await
+        self.send_start_request(&start_request(goals, args), false)
+            .await
     }
 
     /// Hands out the keys with the approval of `goals`, and starts the rollout.
@@ -143,10 +161,17 @@ impl RotatingCluster {
     async fn send_start_request(
         &mut self,
         request: &v1::StartKeyRotationRequest,
+        checks_pods: bool,
     ) -> Result<v1::Rollout, Failure> {
         let call = async |link: &ApiConnection| {
             let mut client = link.key_rotation_client();
-            link.await_response("rotate", client.start_key_rotation(request.clone()))
+            let mut request = tonic::Request::new(request.clone());
+            if checks_pods {
+                request
+                    .metadata_mut()
+                    .insert(CHECK_POD_PLACEMENT_KEY, MetadataValue::from_static("true"));
+            }
+            link.await_response("rotate", client.start_key_rotation(request))
                 .await
         };
         let response = self.control_planes.call_any(call).await?;

@@ -2,8 +2,9 @@
 
 use std::time::{Instant, SystemTime};
 
-use machined_proto::v1;
-use tonic::{Code, Response, Status};
+use machine_plan::retired_ca::trusts_only_retired_cas;
+use machined_proto::{TRUSTED_KUBERNETES_CAS_KEY, v1};
+use tonic::{Code, Request, Response, Status};
 
 use super::{MachineHandler, RpcResult};
 use crate::api::audit::AuditRecord;
@@ -36,8 +37,9 @@ impl MachineHandler {
     pub(super) async fn sign_other_machines_csr(
         &self,
         peer: Peer,
-        request: v1::SignCertificateRequest,
+        request: Request<v1::SignCertificateRequest>,
     ) -> RpcResult<v1::SignCertificateResponse> {
+        let (metadata, _, request) = request.into_parts();
         let current = self.parts.ledger.active_config();
         let current = current.ok_or_else(|| {
             Status::failed_precondition(
@@ -48,6 +50,20 @@ impl MachineHandler {
             AuditRecord::new(&peer, "SignCertificate").with_object(request.purpose().as_str_name());
         let bootstrapping = self.parts.ledger.is_bootstrapping();
         let name = peer.audit_name();
+        // This check precedes the rate limit, which would hide the reason from a worker that retries.
+        if let Some(trusted) = metadata.get(TRUSTED_KUBERNETES_CAS_KEY)
+            && let Some(secrets) = &current.bundle.secrets
+            && trusts_only_retired_cas(trusted.to_str().unwrap_or_default(), secrets)
+        {
+            let status = Status::failed_precondition(format!(
+                "{name} cannot join, because a rotation has retired the kubernetesCA in its config: reset the worker, and configure it with the cluster's current secrets"
+            ));
+            self.parts
+                .audit
+                .log_denied_rate_limited(record.with_error(&status))
+                .await;
+            return Err(status);
+        }
         if !self
             .signing_limiter
             .try_take_token_for(&name, Instant::now())

@@ -167,3 +167,46 @@ fn worker_without_a_machine_identity_can_still_serve_tls() {
     let credentials = initial_credentials(&entry, &directory.path().join("identity.pem")).unwrap();
     crate::api::ServerTls::new(&credentials, std::sync::Arc::default()).unwrap();
 }
+
+#[tokio::test]
+async fn worker_with_the_old_kubernetes_ca_joins_only_until_the_forget_pass() {
+    use machine_config::RotationScope;
+    use machine_config::generate::generate_successor_secrets;
+    use machine_plan::key_rotation::{RotationApproval, RotationPass};
+
+    let control_plane = start_api().await;
+    let directory = tempfile::tempdir().unwrap();
+    let worker = enrolled(directory.path(), &cluster().worker);
+    let entry = worker.active_config().unwrap();
+    let identity = directory.path().join("identity.pem");
+    let at = ("127.0.0.1", control_plane.address.port());
+    let (ledger, scope) = (&control_plane.ledger, RotationScope::Kubernetes);
+    let old = ledger.active_config().unwrap();
+    let new = generate_successor_secrets(secrets(&old).unwrap(), &[scope], SystemTime::now());
+    let keys = new.unwrap().signing_keys(scope);
+    let now = machine_node::time::now_ms() / 1000;
+    for pass in [
+        RotationPass::Trust,
+        RotationPass::Issue,
+        RotationPass::Forget,
+    ] {
+        let approval = RotationApproval {
+            up_to: pass,
+            without: Default::default(),
+        };
+        ledger
+            .update_key_rotation(|state, current| {
+                state.stage(scope, &keys, approval, current, now)?;
+                state.advance(scope, &keys, pass, current, now)
+            })
+            .unwrap();
+        let pki = directory.path().join(pass.as_str());
+        let result = fetch_kubelet_certificate(&entry, &identity, at, &pki).await;
+        if pass == RotationPass::Forget {
+            let error = result.unwrap_err().to_string();
+            assert!(error.contains("retired the kubernetesCA"), "{error}");
+        } else {
+            result.unwrap();
+        }
+    }
+}
