@@ -1,4 +1,6 @@
-//! Tests that a file left over from one rotation does not make the next rotation keep the CAs.
+//! Tests that a file left over from one rotation does not make the next rotation keep the CAs,
+//! that `machinectl health` reports an aborted forget pass, and that a pod that no longer matches
+//! its node blocks a rotation.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +36,53 @@ fn two_rotations_with_leftover_next_secrets_give_three_sets_of_cas() -> anyhow::
             folder.join("secrets.next.yaml"),
         )?;
     }
+    abort_and_repeat_forget_pass(&mut cluster, &dir)?;
+    refuse_rotation_with_a_misplaced_pod(&mut cluster, &dir)?;
     cluster.done();
+    Ok(())
+}
+
+/// Rotates only the machine API's CA, which restarts nothing. A closed gate holds the forget pass.
+fn abort_and_repeat_forget_pass(cluster: &mut Cluster, dir: &str) -> anyhow::Result<()> {
+    cluster.machinectl(
+        &["rotate", "start", dir, "--only", "machine-api", "--wait"],
+        300,
+    )?;
+    let closed_gate = "nodes .metadata.name=absent";
+    cluster.machinectl(&["rotate", "finish", dir, "--wait-for", closed_gate], 120)?;
+    cluster.machinectl(&["rollout", "abort", "-n", "cp1"], 60)?;
+    cluster.until(60, "health to report the old CA", |this, deadline| {
+        let health = this.machinectl_quietly(&["health", "-n", "cp1"], deadline)?;
+        let is_reported = health.stdout.contains("rotation-unfinished machine-api");
+        ensure!(health.code == 1 && is_reported, "{}", health.stdout);
+        Ok(())
+    })?;
+    cluster.machinectl(&["rotate", "finish", dir, "--wait"], 300)?;
+    cluster.until(60, "the condition to end", |this, deadline| {
+        let status = this.machinectl_quietly(&["status", "-n", "cp1"], deadline)?;
+        let is_reported = status.stdout.contains("rotation-unfinished");
+        ensure!(status.code == 0 && !is_reported, "{}", status.stdout);
+        Ok(())
+    })
+}
+
+fn refuse_rotation_with_a_misplaced_pod(cluster: &mut Cluster, dir: &str) -> anyhow::Result<()> {
+    let spec = r#"{"spec":{"nodeName":"cp1","nodeSelector":{"rack":"gone"}}}"#;
+    cluster.until_kubectl(&format!(
+        "run web --image=none --labels=played=yes --overrides={spec}"
+    ))?;
+    cluster.until(120, "the dry run to name the pod", |this, deadline| {
+        let output = this.machinectl_quietly(&["rotate", "start", dir, "--dry-run"], deadline)?;
+        ensure!(
+            output.code == 3 && output.stderr.contains("default/web"),
+            "{}",
+            output.stderr
+        );
+        Ok(())
+    })?;
+    for flag in ["--accept-pod-failures", "--only=machine-api"] {
+        cluster.machinectl(&["rotate", "start", dir, "--dry-run", flag], 60)?;
+    }
     Ok(())
 }
 
