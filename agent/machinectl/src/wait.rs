@@ -2,6 +2,7 @@
 //! error.
 
 mod boots;
+mod deadline;
 mod progress;
 
 use std::time::Duration;
@@ -12,6 +13,7 @@ use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
+pub use deadline::{OperationDeadline, OperationTimeout};
 pub use progress::{ProgressPrinter, hide_in_progress_lines};
 
 use crate::client::ApiConnection;

@@ -13,6 +13,7 @@ pub use limits::{DEFAULT_MAX_GRACE, DrainLimits, OnApiError, VOLUME_DETACH_TIMEO
 pub use pod::{NodePod, PodId, drain_warnings};
 
 use crate::observed::DrainProgress;
+use crate::stable_text::DRAIN_PROGRESS_PREFIX;
 
 /// Pods that reach the node this long after the first listing are still evicted, because the
 /// scheduler may not have seen the cordon yet. Later pods bypass the scheduler, and would come back.
@@ -23,6 +24,8 @@ const SCHEDULER_LAG: Duration = Duration::from_secs(10);
 pub struct DrainTracker {
     limits: DrainLimits,
     first_listed: Option<Duration>,
+    /// When an eviction was last accepted. The timeout for refused evictions counts from this time.
+    last_eviction: Duration,
     /// The pods that must be evicted and still exist.
     pods: Vec<(NodePod, EvictionState)>,
     /// When the last pod disappeared or ran out of time, and the wait for volumes began.
@@ -48,6 +51,7 @@ impl DrainTracker {
         Self {
             limits,
             first_listed: None,
+            last_eviction: Duration::ZERO,
             pods: Vec::new(),
             detaching_since: None,
             volumes: Vec::new(),
@@ -111,7 +115,14 @@ impl DrainTracker {
             return;
         };
         match result {
-            Ok(()) => *state = EvictionState::Accepted { at: now },
+            Ok(()) => {
+                let is_refused = |state: &EvictionState| matches!(state, EvictionState::Refused(_));
+                let before = std::mem::replace(state, EvictionState::Accepted { at: now });
+                self.last_eviction = now;
+                if is_refused(&before) && self.pods.iter().any(|(_, other)| is_refused(other)) {
+                    self.report(format!("{DRAIN_PROGRESS_PREFIX} evicted {id}"));
+                }
+            }
             Err(reason) => {
                 let refusal = format!("cannot evict {id}: {reason}");
                 *state = EvictionState::Refused(refusal.clone());
@@ -178,7 +189,7 @@ impl DrainTracker {
         }
         if !blockers.is_empty() {
             // The operation is cancelled at this time, even if other pods are still stopping.
-            deadlines = vec![limits.drain + limits.budget];
+            deadlines = vec![self.last_eviction + limits.drain + limits.budget];
         } else if let Some((since, error)) = &self.api_error {
             match limits.on_api_error {
                 OnApiError::Skip => {}

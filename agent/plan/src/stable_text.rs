@@ -5,6 +5,16 @@
 /// Part of a blocked stage's message before `machinectl bootstrap`. The first `machinectl` has no `needs-bootstrap` cause, and looks for this.
 pub const WAITING_FOR_BOOTSTRAP: &str = "waiting for the bootstrap order";
 
+/// Starts the event of a drain that has restarted its budget timeout. `machinectl` then restarts its default timeout.
+pub const DRAIN_PROGRESS_PREFIX: &str = "the drain is making progress:";
+
+/// Extracts the number of remaining pods from a draining machine's stage message. A rollout's leader restarts its timeout when the number falls.
+#[must_use]
+pub fn pods_left_in_drain(message: &str) -> Option<usize> {
+    let (_, rest) = message.split_once(", ")?;
+    rest.split_once(" pod")?.0.parse().ok()
+}
+
 /// Appends a hint to a stage's message. Older clients split the message again, to print the hint only once.
 #[must_use]
 pub fn with_next_step(reason: &str, next_step: &str) -> String {
@@ -54,5 +64,18 @@ mod tests {
         assert_eq!(event.split_once(": ").map(|parts| parts.1), Some(reason));
         assert_eq!(operation_end_reason(&event), Some(reason));
         assert!(is_failure_event(&event));
+    }
+
+    #[test]
+    fn drain_message_has_the_number_of_remaining_pods() {
+        for left in [None, Some(1), Some(12)] {
+            let action = crate::action::Action::EvictPods {
+                order: "upgrade-1".to_owned(),
+                left,
+                held: vec!["the budget needs 2 pods".to_owned()],
+                volumes: Vec::new(),
+            };
+            assert_eq!(pods_left_in_drain(&action.to_string()), left);
+        }
     }
 }

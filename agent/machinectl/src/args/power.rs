@@ -7,6 +7,7 @@ use clap::Args;
 use machine_plan::drain::DrainLimits;
 
 use crate::time::{parse_duration, parse_timeout};
+use crate::wait::OperationTimeout;
 
 const DEFAULT_DRAIN_SECONDS: u32 = 60;
 const DEFAULT_BUDGET_SECONDS: u32 = 600;
@@ -19,7 +20,7 @@ pub struct DrainArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub drain_timeout: Option<Duration>,
     /// How much longer than --drain-timeout to retry evictions that a PodDisruptionBudget or a webhook refuses. After that the
-    /// operation is cancelled and the machine stays up. [default: 10m]
+    /// operation is cancelled and the machine stays up. Each accepted eviction restarts this time. [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub budget_timeout: Option<Duration>,
     /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]
@@ -54,13 +55,20 @@ impl DrainArgs {
     }
 
     /// Returns the user's `--timeout`, or else the longest possible drain plus `after_drain`.
-    pub fn total_wait_timeout(&self, given: Option<Duration>, after_drain: Duration) -> Duration {
+    pub fn total_wait_timeout(
+        &self,
+        given: Option<Duration>,
+        after_drain: Duration,
+    ) -> OperationTimeout {
         let limits = DrainLimits::from_seconds(
             self.drain_timeout_seconds(),
             self.disruption_budget_timeout_seconds(),
             self.max_grace_seconds(),
         );
-        given.unwrap_or(limits.max_duration() + after_drain)
+        OperationTimeout {
+            duration: given.unwrap_or(limits.max_duration() + after_drain),
+            restarts_on_progress: given.is_none(),
+        }
     }
 
     /// Formats the drain options that the user gave as flags, each with a leading space, for use in
@@ -166,7 +174,12 @@ mod tests {
     #[test]
     fn wait_timeout_defaults_to_the_longest_possible_drain_plus_a_margin() {
         let minute = Duration::from_secs(60);
-        let timeout = |flags, given| parsed(flags).total_wait_timeout(given, minute).as_secs();
+        let timeout = |flags, given| {
+            parsed(flags)
+                .total_wait_timeout(given, minute)
+                .duration
+                .as_secs()
+        };
         assert_eq!(timeout("", None), 60 + 600 + 1830 + 120 + 60);
         assert_eq!(
             timeout("--budget-timeout 2h", None),

@@ -95,7 +95,7 @@ pub struct StartRolloutArgs {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_timeout)]
     pub drain_timeout: Duration,
     /// How much longer than --drain-timeout a PodDisruptionBudget may block an eviction. After that the machine stays up, and the rollout
-    /// stops.
+    /// stops. Each accepted eviction restarts this time.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_timeout)]
     pub budget_timeout: Duration,
     /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]

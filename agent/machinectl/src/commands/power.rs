@@ -114,7 +114,7 @@ async fn wait_for_reboot(
     target: &Target,
     before: &BeforeReboot,
     down: &Cell<bool>,
-    timeout: Duration,
+    timeout: wait::OperationTimeout,
 ) -> Result<Duration, Failure> {
     let started = Instant::now();
     let mut progress = ProgressPrinter::new(target.label());

@@ -105,7 +105,7 @@ async fn reset_and_delete_node(
     all: &[Target],
     target: &Target,
     request: &ResetRequest,
-    timeout: std::time::Duration,
+    timeout: wait::OperationTimeout,
 ) -> Result<(), Failure> {
     let response = ensure_accepted(target, send_reset(session, target, request, false).await?)?;
     let mut progress = ProgressPrinter::new(target.label());

@@ -352,9 +352,9 @@ async fn switch_slot(
         .await?;
     drop(link);
     let (started, down) = (Instant::now(), Cell::new(false));
-    let left = || timeout.saturating_sub(started.elapsed()).max(POLL_INTERVAL);
     progress.print_if_changed("upgrade", &format!("rebooting into version {version}"));
-    wait::until_rebooted(session, target, &before, &down, timeout, progress).await?;
+    let deadline = wait::until_rebooted(session, target, &before, &down, timeout, progress).await?;
+    let left = || deadline.remaining().max(POLL_INTERVAL);
     match tokio::time::timeout(
         left(),
         wait_for_health_checks(session, target, version, progress),
@@ -365,7 +365,7 @@ async fn switch_slot(
         Err(_) => {
             let message = format!(
                 "{target}: OS version {version} did not pass its health checks within {} of the reboot request",
-                time::format_duration(timeout)
+                time::format_duration(timeout.duration)
             );
             return Err(Failure::unreachable(message)
                 .with_next_step("see the failing checks with machinectl status; if they keep failing, the machine rolls back automatically"));

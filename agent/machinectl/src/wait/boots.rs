@@ -1,11 +1,13 @@
 //! Waits for a machine to go down or reboot, and reports the progress of its drain.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
 
 use machined_proto::v1::{EventsRequest, StatusRequest};
 
-use super::{POLL_INTERVAL, ProgressPrinter, WaitGoal, fetch_boot_id, until_goal_with_printer};
+use super::{
+    OperationDeadline, OperationTimeout, POLL_INTERVAL, ProgressPrinter, WaitGoal, fetch_boot_id,
+    until_goal_with_printer,
+};
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::session::Session;
@@ -19,26 +21,27 @@ pub async fn until_rebooted_and_ready(
     target: &Target,
     before: &str,
     down: &Cell<bool>,
-    timeout: Duration,
+    timeout: OperationTimeout,
     progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
-    let started = Instant::now();
-    until_rebooted(session, target, before, down, timeout, progress).await?;
-    let remaining = timeout.saturating_sub(started.elapsed());
+    let deadline = until_rebooted(session, target, before, down, timeout, progress).await?;
+    let remaining = deadline.remaining();
     until_goal_with_printer(session, target, WaitGoal::Ready, remaining, progress)
         .await
         .map(drop)
 }
 
-/// Waits until the machine reports a new boot ID, whether or not it is healthy.
+/// Waits until the machine reports a new boot ID, whether or not it is healthy. Returns the
+/// deadline for the rest of the operation.
 pub async fn until_rebooted(
     session: &Session,
     target: &Target,
     before: &str,
     down: &Cell<bool>,
-    timeout: Duration,
+    timeout: OperationTimeout,
     progress: &mut ProgressPrinter,
-) -> Result<(), Failure> {
+) -> Result<OperationDeadline, Failure> {
+    let deadline = OperationDeadline::start(timeout);
     let mut next_event = 0;
     let wait_for_new_boot = async {
         loop {
@@ -46,7 +49,7 @@ pub async fn until_rebooted(
                 let link = session.connect(target).await?;
                 let now = fetch_boot_id(&link).await?;
                 let abandoned = if now == before {
-                    poll_operation_events(&link, &mut next_event, progress).await
+                    poll_operation_events(&link, &mut next_event, &deadline, progress).await
                 } else {
                     None
                 };
@@ -82,27 +85,27 @@ pub async fn until_rebooted(
                 .await;
         }
     };
-    match tokio::time::timeout(timeout, wait_for_new_boot).await {
-        Ok(result) => result?,
-        Err(_) if !down.get() => {
+    match deadline.run(Box::pin(wait_for_new_boot)).await {
+        Some(result) => result?,
+        None if !down.get() => {
             let message = format!(
                 "{target}: the machine did not go down for its reboot within {}",
-                time::format_duration(timeout)
+                time::format_duration(timeout.duration)
             );
             return Err(Failure::unreachable(message).with_next_step(
                 "check whether the operation that reboots the machine was cancelled, and why, with: machinectl events",
             ));
         }
-        Err(_) => {
+        None => {
             let message = format!(
                 "{target}: the machine did not come back from its reboot within {}",
-                time::format_duration(timeout)
+                time::format_duration(timeout.duration)
             );
             return Err(Failure::unreachable(message).with_next_step("check the machine's console"));
         }
     }
     progress.print_if_changed("boot", "the machine has rebooted");
-    Ok(())
+    Ok(deadline)
 }
 
 /// How many consecutive polls must fail before a machine counts as down. An agent that merely
@@ -115,9 +118,11 @@ pub async fn until_down_for_reset(
     session: &Session,
     target: &Target,
     operation_id: &str,
-    timeout: Duration,
+    timeout: impl Into<OperationTimeout>,
     progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
+    let timeout: OperationTimeout = timeout.into();
+    let deadline = OperationDeadline::start(timeout);
     let (mut next_event, mut failed_polls) = (0, 0);
     let wait_until_down = async {
         while failed_polls < FAILED_POLLS_UNTIL_DOWN {
@@ -130,7 +135,7 @@ pub async fn until_down_for_reset(
                 // logged its reason.
                 Ok::<_, Failure>((
                     status,
-                    poll_operation_events(&link, &mut next_event, progress).await,
+                    poll_operation_events(&link, &mut next_event, &deadline, progress).await,
                 ))
             };
             match poll.await {
@@ -167,12 +172,12 @@ pub async fn until_down_for_reset(
         }
         Ok(())
     };
-    tokio::time::timeout(timeout, wait_until_down)
+    deadline.run(Box::pin(wait_until_down))
         .await
-        .unwrap_or_else(|_| {
+        .unwrap_or_else(|| {
             let message = format!(
                 "{target}: the machine did not go down for its reset within {}; operation {operation_id} is still in progress",
-                time::format_duration(timeout)
+                time::format_duration(timeout.duration)
             );
             Err(Failure::unreachable(message).with_next_step(
                 "see what the reset is waiting for with machinectl status, or cancel the reset with machinectl cancel",
@@ -186,6 +191,7 @@ pub async fn until_down_for_reset(
 async fn poll_operation_events(
     link: &ApiConnection,
     next_event: &mut u64,
+    deadline: &OperationDeadline,
     progress: &mut ProgressPrinter,
 ) -> Option<String> {
     let request = EventsRequest {
@@ -217,6 +223,7 @@ async fn poll_operation_events(
         ) {
             return Some(event.message);
         }
+        deadline.record_event(&event.message);
         progress.print_if_changed(&event.object, &event.message);
     }
     None

@@ -92,7 +92,8 @@ impl DrainLimits {
         self.drain.max(grace.min(self.max_grace) + POD_CLEANUP_TIME)
     }
 
-    /// Returns the maximum duration of a drain, provided that the API server responds.
+    /// Returns the maximum duration of a drain, provided that the API server responds. The time
+    /// starts again whenever an eviction is accepted while other evictions are refused.
     pub fn max_duration(&self) -> Duration {
         self.hard_drain_timeout().unwrap_or_else(|| {
             self.drain + self.budget + self.pod_stop_timeout(self.max_grace) + VOLUME_DETACH_TIMEOUT

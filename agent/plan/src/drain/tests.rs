@@ -343,3 +343,21 @@ fn drain_warnings_list_every_pod_without_a_controller_or_with_emptydir() {
         ]
     );
 }
+
+#[test]
+fn each_accepted_eviction_restarts_the_budget_timeout_but_not_a_hard_limit() {
+    for (budget, deadlines) in [(600, [900, 1140, 1380]), (0, [60; 3])] {
+        let mut drainer = DrainTracker::new(limits(|operation| operation.budget_seconds = budget));
+        let pods = ["a", "b", "c", "d"].map(pod);
+        for id in drainer.track_and_select_pods_to_evict(&pods, seconds(0)) {
+            drainer.record_eviction(&id, Err("budget".to_owned()), seconds(0));
+        }
+        for (index, now) in [240, 480, 720].map(seconds).into_iter().enumerate() {
+            drainer.take_events();
+            drainer.record_eviction(&pods[index].id, Ok(()), now);
+            assert!(drainer.take_events()[0].starts_with(DRAIN_PROGRESS_PREFIX));
+            let drain = drainer.finish_pass(Ok(()), now, now);
+            assert_eq!(drain.deadline, seconds(deadlines[index]));
+        }
+    }
+}

@@ -62,7 +62,7 @@ impl Default for RolloutSettings {
 }
 
 impl RolloutSettings {
-    /// Returns the longest time that one machine's drain can take with these settings.
+    /// Returns the longest time that one machine's drain can take without progress.
     pub fn max_drain_duration(&self) -> Duration {
         DrainLimits::from_seconds(
             self.drain_seconds,

@@ -8,6 +8,7 @@ use super::step::StepStatus;
 use super::{RolloutEffect, RolloutExtensions, RolloutSettings, RolloutStep};
 use crate::minor_versions::MinorUpgrade;
 use crate::release::OsVersion;
+use crate::stable_text::pods_left_in_drain;
 
 /// How many attempts to prepare a machine may fail before the rollout marks the machine as failed.
 const MAX_PREPARE_ATTEMPTS: u8 = 5;
@@ -425,6 +426,11 @@ fn track_upgrading(
         let limit =
             options.max_drain_duration() + Duration::from_secs(options.timeout_seconds.into());
         machine.spent.draining_ms += context.elapsed_ms;
+        let pods_left =
+            pods_left_in_drain(&machine.note).zip(pods_left_in_drain(&operation.progress));
+        if pods_left.is_some_and(|(before, now)| now < before) {
+            machine.spent.draining_ms = 0;
+        }
         machine.set_note(&report.busy_reason().unwrap_or_default());
         return if Duration::from_millis(machine.spent.draining_ms) > limit {
             Some(ProgressEvent::Failed(format!(

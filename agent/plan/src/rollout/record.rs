@@ -180,7 +180,7 @@ pub enum MachineUpgradeState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ElapsedTimeAndRetries {
-    /// How long the machine has been draining.
+    /// How long the machine has been draining since a pod last left its node.
     pub draining_ms: u64,
     /// How long the machine has been unhealthy or unreachable.
     pub unwell_ms: u64,

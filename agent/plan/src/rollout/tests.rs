@@ -608,3 +608,18 @@ fn rollout_record_format_1_stays_readable() {
             .contains("corrupt")
     );
 }
+
+#[test]
+fn long_drain_stops_the_rollout_only_if_no_pod_leaves() {
+    for (hours, expected) in [(3, RolloutPhase::Done), (9, RolloutPhase::Stopped)] {
+        let mut world = small_cluster(max_unavailable_options(1));
+        while !matches!(world.machine("w1").state, SimulatedState::Draining { .. }) {
+            assert!(world.record.phase.continues_automatically());
+            world.tick();
+        }
+        let until = world.now + hours * 3600;
+        world.machine("w1").state = SimulatedState::Draining { until };
+        world.run_until(|world| !world.record.phase.continues_automatically());
+        assert_eq!(world.record.phase, expected, "{}", world.record.message);
+    }
+}

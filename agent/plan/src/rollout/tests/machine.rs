@@ -166,9 +166,12 @@ impl SimulatedMachine {
             SimulatedState::Up { from } => {
                 report.not_ready = (from > now).then(|| "the node is not Ready".to_owned())
             }
-            SimulatedState::Draining { .. } => {
-                let progress =
-                    "drain, 1 pod left; the disruption budget web needs 2 healthy pods".to_owned();
+            SimulatedState::Draining { until } => {
+                // One pod leaves every 15 minutes during a drain's last three hours.
+                let left = (until.saturating_sub(now) / 900).min(12) + 1;
+                let progress = format!(
+                    "drain, {left} pod left; the disruption budget web needs 2 healthy pods"
+                );
                 report.operation = Some(OperationInProgress {
                     id: "upgrade-1".to_owned(),
                     is_upgrade: true,
