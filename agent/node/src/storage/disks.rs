@@ -1,5 +1,6 @@
 //! Lists the machine's disks with `lsblk` and classifies their contents.
 
+mod blank;
 pub(crate) mod boot_block;
 pub(crate) mod content;
 mod partition;
@@ -17,6 +18,7 @@ use serde::Deserialize;
 
 use crate::host::programs;
 
+pub(crate) use blank::{ZeroCheck, mark_unknown_data};
 pub(crate) use partition::{
     drop_page_cache, parent_disk, parent_disk_in_sysfs, partition_extent_from_sysfs,
     register_partitions, wait_for_partition,

@@ -172,7 +172,8 @@ async fn list_disks(observed: &mut MirrorObservation, polled: &PolledState) -> a
     let all = if observed.arrays.iter().all(ObservedArray::is_redundant) {
         disks::list_disks_without_probing().await?
     } else {
-        disks::list_disks_marking_pod_volumes_in_use().await?
+        let listed = disks::list_disks_marking_pod_volumes_in_use().await?;
+        disks::mark_unknown_data(listed, disks::ZeroCheck::EndsAndSamples).await
     };
     observed.disks = inspect_disks(all, &observed.record.mirror).await;
     observed
