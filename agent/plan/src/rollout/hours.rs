@@ -2,6 +2,7 @@
 //! may start upgrading a machine.
 
 mod error;
+mod notation;
 
 use std::fmt;
 use std::str::FromStr;
@@ -104,30 +105,6 @@ fn from_cron(fields: &[&str]) -> Option<String> {
         .map(|_| window.trim().to_owned())
 }
 
-/// Converts other tools' notations, such as `2am-5:30pm` and `+0100`, to the syntax that every
-/// agent version can parse.
-fn normalize_word(word: &str) -> String {
-    let twelve_hour = |time: &str| {
-        let time = time.to_ascii_lowercase();
-        let morning = time.strip_suffix("am").map(|time| (time, 0));
-        let (time, noon) = morning.or(time
-            .strip_suffix("pm")
-            .map(|time| (time, MINUTES_PER_DAY / 2)))?;
-        let time = parse_minutes(time).filter(|time| (60..13 * 60).contains(time))?;
-        Some(format_time(time % (MINUTES_PER_DAY / 2) + noon))
-    };
-    let span = word
-        .split_once('-')
-        .and_then(|(from, to)| twelve_hour(from).zip(twelve_hour(to)));
-    match (span, word.strip_prefix(['+', '-'])) {
-        (Some((from, to)), _) => format!("{from}-{to}"),
-        (_, Some(digits)) if digits.len() == 4 && digits.bytes().all(|b| b.is_ascii_digit()) => {
-            format!("{}:{}", &word[..3], &word[3..])
-        }
-        _ => word.to_owned(),
-    }
-}
-
 impl FromStr for MaintenanceWindow {
     type Err = ParseWindowError;
 
@@ -146,7 +123,7 @@ impl FromStr for MaintenanceWindow {
                 ParseWindowError::ConvertibleCron { window }
             }));
         }
-        let fields: Vec<_> = fields.into_iter().map(normalize_word).collect();
+        let fields = notation::normalize(&fields);
         let mut words = fields.iter().map(String::as_str).peekable();
         let days_word = words.next_if(|word| word.starts_with(char::is_alphabetic));
         let days = days_word.map_or(Ok([true; 7]), |word| {
@@ -161,10 +138,8 @@ impl FromStr for MaintenanceWindow {
         }
         let zone = words.next().unwrap_or("UTC");
         let offset = parse_utc_offset(zone).ok_or_else(|| {
-            if !zone
-                .chars()
-                .all(|c| c.is_ascii_alphabetic() || "/_-".contains(c))
-            {
+            // The suggested window would lack any words after the time zone.
+            if !notation::is_time_zone_name(zone) || words.peek().is_some() {
                 return ParseWindowError::InvalidOffset(zone.to_owned());
             }
             let window = days_word
