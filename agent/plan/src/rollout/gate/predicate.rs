@@ -8,6 +8,9 @@ use super::path::{FieldPath, scalar_text};
 /// The maximum number of characters of a field's value that a gate's status shows.
 const MAX_VALUE_CHARS: usize = 60;
 
+/// The quotation marks that word processors and web pages put in place of straight quotes.
+const TYPOGRAPHIC_QUOTES: [char; 10] = ['“', '”', '„', '‘', '’', '‚', '«', '»', '‹', '›'];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Predicate {
     subject: Subject,
@@ -72,9 +75,15 @@ impl Predicate {
             || matches!(&self.subject, Subject::Field(path) if path.uses_extended_syntax())
     }
 
-    /// Returns an error message if the value after `!=` looks like an expression or a pattern. No
-    /// object has such a value, so every object would pass.
+    /// Returns an error message if the value after `!=` looks like an expression or a pattern, or if
+    /// any value is in typographic quotes. No object has such a value.
     pub(super) fn describe_always_open_mistake(&self) -> Option<String> {
+        let mut listed = self.values.as_deref()?.split(',');
+        if let Some(value) = listed.find(|value| value.trim_matches(TYPOGRAPHIC_QUOTES) != *value) {
+            return Some(format!(
+                "the gate's value {value} has typographic quotes, which would be compared as part of the value: remove them, or use straight quotes"
+            ));
+        }
         let values = self.values.as_deref().filter(|_| !self.equals)?;
         let hint = if ["||", "&&", "==", "!="]
             .iter()

@@ -268,3 +268,16 @@ fn only_syntax_unknown_to_older_agents_is_marked_extended() {
         );
     }
 }
+
+#[test]
+fn value_in_typographic_quotes_is_refused_but_a_stored_gate_still_parses() {
+    for text in [
+        "volumes .status.robustness!=“degraded”",
+        "pods --none .status.phase=Pending,‘Running’",
+        "pods --where .status.phase=„Running“ condition=Ready",
+    ] {
+        let gate: RolloutGate = text.parse().unwrap();
+        let mistake = gate.describe_always_open_mistake().unwrap();
+        assert!(mistake.contains("typographic quotes"), "{mistake}");
+    }
+}
