@@ -39,5 +39,6 @@ mod tls;
 mod tls_error;
 pub mod typos;
 pub mod wait;
+mod wrong_download;
 
 pub use commands::run;

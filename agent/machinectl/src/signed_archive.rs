@@ -10,7 +10,7 @@ use machined_proto::v1::UpgradeWish;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::files;
+use crate::{files, wrong_download};
 
 /// How many bytes are uploaded per message.
 pub const CHUNK_SIZE: usize = 1 << 20;
@@ -41,6 +41,9 @@ impl SignedArchive {
         // Opening a named pipe would wait for a writer.
         if !std::fs::metadata(path).map_err(describe)?.is_file() {
             return Err(format!("not {kind}"));
+        }
+        if let Some(why) = wrong_download::describe(path) {
+            return Err(format!("not {kind}: {why}"));
         }
         let file = File::open(path).map_err(describe)?;
         let length = file.metadata().map_err(fail)?.len();

@@ -68,13 +68,21 @@ fn ensure_unpacked_in(
         None => image.to_owned(),
     };
     let actual = file_sha256(&file)?;
+    let web_page = crate::wrong_download::describe_web_page(&file);
     if let Some(digest) = digest.filter(|digest| *digest != actual) {
+        let cause = web_page.map(|why| format!(": {why}")).unwrap_or_default();
         let message = format!(
-            "digest mismatch: node image archive {} has the digest {actual}, but {digest} was expected",
+            "digest mismatch: node image archive {} has the digest {actual}, but {digest} was expected{cause}",
             image.display()
         );
         return Err(Failure::refused(message)
             .with_next_step("check the --image-digest value with whoever provided it, and do not use a node image that does not match"));
+    }
+    if let Some(why) = web_page {
+        return Err(Failure::failed(format!(
+            "{} is not a node image archive: {why}",
+            image.display()
+        )));
     }
     let cached = images.join(&actual);
     if cached.is_dir() {

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::failure::Failure;
 use crate::fetch::{download, file_sha256, parse_digest};
 use crate::signed_archive::{Extent, SignedArchive};
+use crate::wrong_download;
 
 /// A release file that has been opened and indexed for upload.
 pub struct ReleaseFile {
@@ -52,15 +53,18 @@ impl ReleaseFile {
         if let Some(digest) = digest {
             let found = file_sha256(&path)?;
             if found != digest {
+                let cause = wrong_download::describe(&path)
+                    .map(|why| format!(": {why}"))
+                    .unwrap_or_default();
                 let message = format!(
-                    "release digest mismatch for {}: expected {digest}, but found {found}",
+                    "release digest mismatch for {}: expected {digest}, but found {found}{cause}",
                     release.display()
                 );
                 return Err(Failure::refused(message)
                     .with_next_step("check the release's digest with whoever published it, and do not use a release file that does not match"));
             }
         }
-        let mut opened = read_release(&path).map_err(|why| invalid_release(&path, &why))?;
+        let mut opened = read_release(&path).map_err(|why| invalid_release(release, &why))?;
         opened.download_dir = fetched;
         Ok(opened)
     }
@@ -202,5 +206,22 @@ mod tests {
         )
         .unwrap();
         assert!(open_error(&other, None).contains("not a release file"));
+    }
+
+    #[test]
+    fn compressed_file_or_web_page_is_named_with_and_without_a_digest() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, other_digest) = (folder.path().join("release"), "00".repeat(32));
+        for (content, expected) in [
+            (b"\x1f\x8b\x08".as_slice(), "compressed with gzip"),
+            (b"PK\x03\x04".as_slice(), "compressed with zip"),
+            (b"\n\n<!DOCTYPE html>".as_slice(), "web page"),
+        ] {
+            files::write_atomically(&path, content, files::FilePermissions::Everyone).unwrap();
+            for digest in [None, Some(other_digest.as_str())] {
+                let message = ReleaseFile::open(&path, digest).err().unwrap().message;
+                assert!(message.contains(expected), "{message}");
+            }
+        }
     }
 }
