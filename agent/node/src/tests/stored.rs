@@ -24,6 +24,12 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
     open_ledger(&copy)
 }
 
+/// Unpacks the ledger of a machine whose keys were rotated into `folder`, and opens it.
+fn rotated_ledger(folder: &Path) -> Arc<Ledger> {
+    real::unpack("../b68e271b/state-lib-machined.tar.zst", folder);
+    open_ledger(&folder.join("lib/machined/ledger"))
+}
+
 /// Opens a ledger as a machine does when it boots this release with its old state.
 fn open_ledger(folder: &Path) -> Arc<Ledger> {
     let ledger = Ledger::open(folder, crate::boot::ledger_clock_fn()).unwrap();
@@ -73,8 +79,8 @@ fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
 }
 
 #[test]
-fn ledgers_written_by_two_earlier_releases_load_without_losing_record_fields() {
-    for release in ["9005063", "8e6b4cd4"] {
+fn ledgers_written_by_earlier_releases_load_without_losing_record_fields() {
+    for release in ["9005063", "8e6b4cd4", "b68e271b"] {
         let scratch = Scratch::new();
         let archive = format!("../{release}/state-lib-machined.tar.zst");
         real::unpack(&archive, scratch.path());
@@ -99,7 +105,7 @@ fn ledgers_written_by_two_earlier_releases_load_without_losing_record_fields() {
             ),
             ("extras", serde_json::json!(ledger.extra_settings_history())),
         ];
-        if release == "8e6b4cd4" {
+        if release != "9005063" {
             records.push(("minors", serde_json::json!(ledger.pinned_versions())));
         }
         for (name, read) in records {
@@ -108,6 +114,30 @@ fn ledgers_written_by_two_earlier_releases_load_without_losing_record_fields() {
             for (key, value) in fields.filter(|(key, _)| *key != "version") {
                 assert_eq!(read.get(key), Some(value), "{release}: {name}: {key}");
             }
+        }
+    }
+}
+
+#[test]
+fn stored_rotation_stays_finished_and_replaces_the_retired_keys_of_a_config() {
+    let scratch = Scratch::new();
+    let ledger = rotated_ledger(scratch.path());
+    assert_eq!(ledger.key_rotation().unfinished().count(), 0);
+    let read = |name: &str| std::fs::read(format!("{STORED}/../b68e271b/{name}")).unwrap();
+    let in_force = machine_config::parse_secrets_file(&read("secrets.yaml")).unwrap();
+    let mut first = machine_config::parse_and_validate(&read("cp1.yaml")).unwrap();
+    assert_eq!(
+        in_force
+            .keys_retired_in(first.secrets.as_ref().unwrap())
+            .len(),
+        5
+    );
+    ledger.apply_key_rotation(&mut first);
+    for bundle in [&first, &ledger.active_config().unwrap().bundle] {
+        for kind in machine_config::SigningKeyKind::ALL {
+            let [used, expected] = [bundle.secrets.as_ref().unwrap(), &in_force]
+                .map(|secrets| secrets.signing_key(kind).unwrap().fingerprint());
+            assert_eq!(used, expected, "{kind}");
         }
     }
 }

@@ -5,12 +5,13 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::sync::Arc;
 use std::time::Duration;
 
 use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
 use sha2::{Digest, Sha256};
 
-use super::{STORED, ledger};
+use super::{STORED, ledger, rotated_ledger};
 use crate::etcd::data::EtcdDataDir;
 use crate::ledger::Ledger;
 use crate::testing::control_plane::{ControlPlane, etcd_program, etcd_tool, reroot, stdout_of};
@@ -79,8 +80,33 @@ async fn control_plane_starts_on_etcd_data_of_an_earlier_release() {
 async fn control_plane_recovers_from_a_snapshot_of_an_earlier_release() {
     let scratch = Scratch::new();
     let ledger = ledger(scratch.path());
+    Box::pin(assert_snapshot_is_recovered(scratch, ledger, "etcd.db.zst")).await;
+}
+
+#[tokio::test]
+async fn control_plane_with_rotated_keys_starts_on_its_stored_etcd_data() {
+    let scratch = Scratch::new();
+    let folder = reroot(scratch.path(), "/var/lib/etcd");
+    unpack("../b68e271b/etcd.tar.zst", Path::new(&folder));
+    let ledger = rotated_ledger(scratch.path());
+    Box::pin(assert_stored_objects_are_readable(scratch, &ledger)).await;
+}
+
+#[tokio::test]
+async fn control_plane_with_rotated_keys_recovers_from_its_stored_snapshot() {
+    let scratch = Scratch::new();
+    let ledger = rotated_ledger(scratch.path());
+    Box::pin(assert_snapshot_is_recovered(
+        scratch,
+        ledger,
+        "../b68e271b/etcd.db.zst",
+    ))
+    .await;
+}
+
+async fn assert_snapshot_is_recovered(scratch: Scratch, ledger: Arc<Ledger>, file: &str) {
     let snapshot = Command::new("zstd")
-        .args(["-dc", &format!("{STORED}/etcd.db.zst")])
+        .args(["-dc", &format!("{STORED}/{file}")])
         .output()
         .unwrap()
         .stdout;
