@@ -50,7 +50,7 @@ pub(crate) fn parse_config_with_options(
     stored: bool,
     version: Option<KubernetesVersion>,
 ) -> Result<ConfigBundle, ConfigValidationErrors> {
-    let text = checked_utf8_text(bytes)?;
+    let text = checked_text(bytes, stored)?;
     let mut stream = DocumentStream::parse(text);
     let (mut config, mut secrets, mut secret_ranges) = (None, None, Vec::new());
     let mut recipient = rules::SecretsValidationContext::default();
@@ -166,6 +166,10 @@ pub fn has_only_secrets(bytes: &[u8]) -> bool {
 /// Returns the input as text. Fails if the input is too large, is not UTF-8, is a script or a Git
 /// LFS pointer, or has a merge conflict.
 pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, ConfigValidationErrors> {
+    checked_text(bytes, false)
+}
+
+fn checked_text(bytes: &[u8], stored: bool) -> Result<&str, ConfigValidationErrors> {
     if bytes.len() > MAX_CONFIG_SIZE {
         return Err(ConfigValidationErrors::for_whole_input(
             "the input is larger than the limit of 1 MiB for a config",
@@ -186,7 +190,8 @@ pub fn checked_utf8_text(bytes: &[u8]) -> Result<&str, ConfigValidationErrors> {
         };
         ConfigValidationErrors::new(vec![problem], 0)
     })?;
-    if let Some(error) = crate::unusable_content::git_leftover_error("the file", text) {
+    // Earlier releases accepted a conflict marker inside a quoted value.
+    if !stored && let Some(error) = crate::unusable_content::git_leftover_error("the file", text) {
         let hint = error.hint.unwrap_or_default();
         return Err(ConfigValidationErrors::for_whole_input(error.message, hint));
     }

@@ -38,6 +38,11 @@ impl<'a> ProblemReport<'a> {
         }
     }
 
+    /// Whether a machine has already accepted and stored the config.
+    pub(crate) fn is_stored_config(&self) -> bool {
+        self.stored
+    }
+
     /// Returns the recorded problems, and the number of further problems that were only counted.
     pub(crate) fn into_problems_and_omitted_count(self) -> (Vec<ConfigValidationError>, usize) {
         (self.problems, self.omitted)

@@ -42,7 +42,7 @@ const NOT_PARSED_HINT: &str = "the rest of the YAML file was not parsed";
 /// Parses all documents in `text`, up to the first syntax error, and appends errors to `problems`.
 /// Anchors and aliases are rejected.
 pub(crate) fn parse(text: &str, problems: &mut Vec<ConfigValidationError>) -> Vec<YamlNode> {
-    read(text, None, problems)
+    read(text, None, false, problems)
 }
 
 /// Parses all YAML documents in `text`, expanding aliases and merge keys. Appends errors to
@@ -51,12 +51,23 @@ pub fn parse_expanding_aliases(
     text: &str,
     problems: &mut Vec<ConfigValidationError>,
 ) -> Vec<YamlNode> {
-    read(text, Some(Anchors::default()), problems)
+    parse_embedded_file(text, false, problems)
+}
+
+/// Like [`parse_expanding_aliases`], for a file inside a config. A stored config is exempt from the
+/// limits on the size and depth of aliases, which earlier releases did not have.
+pub(crate) fn parse_embedded_file(
+    text: &str,
+    is_stored: bool,
+    problems: &mut Vec<ConfigValidationError>,
+) -> Vec<YamlNode> {
+    read(text, Some(Anchors::default()), is_stored, problems)
 }
 
 fn read(
     text: &str,
     anchors: Option<Anchors>,
+    is_stored: bool,
     problems: &mut Vec<ConfigValidationError>,
 ) -> Vec<YamlNode> {
     let options = granit_parser::options! {
@@ -70,6 +81,7 @@ fn read(
         roots: Vec::new(),
         values: 0,
         copied_bytes: 0,
+        is_stored,
         anchors,
         problems,
     };
@@ -109,6 +121,7 @@ struct TreeBuilder<'a> {
     roots: Vec<YamlNode>,
     values: usize,
     copied_bytes: usize,
+    is_stored: bool,
     /// The anchors seen so far. `None` if anchors and aliases are rejected.
     anchors: Option<Anchors>,
     problems: &'a mut Vec<ConfigValidationError>,
@@ -232,7 +245,7 @@ impl TreeBuilder<'_> {
 
     fn count_copy(&mut self, size: TreeSize, place: SourcePosition) -> ControlFlow<()> {
         self.copied_bytes += size.bytes;
-        if self.copied_bytes > MAX_COPIED_BYTES {
+        if self.copied_bytes > MAX_COPIED_BYTES && !self.is_stored {
             let message = "has YAML anchors and aliases that expand to more than 32 MiB";
             self.problem(place, message, "use fewer aliases of large values");
             return ControlFlow::Break(());
@@ -254,7 +267,7 @@ impl TreeBuilder<'_> {
             self.problem(place, &message, NOT_PARSED_HINT);
             return ControlFlow::Break(());
         }
-        if self.stack.len() + size.depth > MAX_NESTING_DEPTH {
+        if self.stack.len() + size.depth > MAX_NESTING_DEPTH && !self.is_stored {
             let message =
                 format!("is a YAML alias that nests more than {MAX_NESTING_DEPTH} levels deep");
             self.problem(place, &message, NOT_PARSED_HINT);

@@ -166,7 +166,7 @@ pub(super) fn validate_and_add_files(
                 ),
             );
         }
-        let text = match validated_text(spec, &text, version) {
+        let text = match validated_text(spec, &text, version, report.is_stored_config()) {
             Ok(text) => text,
             Err(error) => {
                 report.reject_value(&field_at, error);
@@ -270,7 +270,7 @@ pub(super) fn authn_config_with_anonymous_paths(
     let Some(text) = text else {
         return Some(generated);
     };
-    let mut roots = yaml::parse_expanding_aliases(&text, &mut Vec::new());
+    let mut roots = yaml::parse_embedded_file(&text, report.is_stored_config(), &mut Vec::new());
     // If the text is not a single document, the file's validation reports that.
     let [root] = roots.as_mut_slice() else {
         return Some(text);
@@ -353,9 +353,10 @@ fn validated_text(
     spec: &ConfigFileSpec,
     text: &str,
     version: Option<KubernetesVersion>,
+    is_stored: bool,
 ) -> Result<String, ValueError> {
     let mut problems = Vec::new();
-    let mut roots = yaml::parse_expanding_aliases(text, &mut problems);
+    let mut roots = yaml::parse_embedded_file(text, is_stored, &mut problems);
     if let Some(problem) = problems.into_iter().next() {
         let message = format!(
             "line {} of the component's embedded configuration file: {}",
