@@ -16,6 +16,7 @@ mod parse;
 mod render;
 mod schema;
 mod sources;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,7 @@ pub use includes::{IncludeReader, IncludedFile, split_field_path};
 pub use render::RenderedConfig;
 pub use schema::cluster_file_json_schema;
 pub use sources::{ClusterFileProblem, HiddenValues, SourceLocation};
+pub use stored::{drops_revocation, parse_redacted_config, stored_endpoint};
 
 use crate::types::Role;
 use crate::yaml::YamlNode;
