@@ -115,7 +115,17 @@ fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyho
         &shown,
         "cp1, cp2, cp3:\n  ~ cluster.apiServer.extraArgs.event-ttl: \"1h\" -> \"2h\"",
     )?;
-    repo.expect("apply --yes", 0, 900)?;
+    contains(&shown, "restarts: kube-apiserver\n")?;
+    repo.expect("apply --yes --revision-time 2026-02-01T00:00:00Z", 0, 900)?;
+    repo.expect(
+        "diff --exit-code --revision-time 2026-03-01T00:00:00Z",
+        0,
+        60,
+    )?;
+    repo.edit("event-ttl: 2h", "event-ttl: 1h")?;
+    let refusal = repo.expect("apply --yes --revision-time 2026-01-01T00:00:00Z", 3, 60)?;
+    contains(&refusal, "--allow-older-revision")?;
+    repo.edit("event-ttl: 1h", "event-ttl: 2h")?;
     ensure!(generations(&repo)? == json!([2, 2, 2, 1]));
     contains(&read_on(&mut cluster, "cp3", API_SERVER)?, "--event-ttl=2h")?;
 
@@ -201,6 +211,11 @@ fn machines_are_added_replaced_and_removed_only_as_the_file_and_flags_allow() ->
         "machines:\n",
         &format!("machines:\n{}", W2.replace('}', ", state: removed}")),
     )?;
+    let erased = column(&repo.diff()?, "erases")[0][0].clone();
+    ensure!(
+        erased["reason"] == "reset" && erased["contents"] != "unknown contents",
+        "{erased}"
+    );
     repo.expect("apply --yes", 0, 300)?;
     cluster.wait_until_down_for_reboot("w2", 60)?;
     ensure_ready(&mut cluster, "cp1 cp2 cp3 w1")?;
@@ -380,6 +395,7 @@ fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()
     repo.expect("diff --exit-code", 0, 60)?;
     let old = repo.expect("diff --secrets old.sops.yaml", 4, 120)?;
     contains(&old, "skipped 2 machines")?;
+    contains(&old, "newest secrets file")?;
 
     // The file has w1's future address, and -n gives the address that w1 still has.
     repo.edit("192.0.2.12", "192.0.2.19")?;

@@ -29,7 +29,7 @@ use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
 use crate::target::{ContextNode, Target};
 use checks::ClusterChecks;
-pub use checks::MOVE_ENDPOINT_HINT;
+pub use checks::{MOVE_ENDPOINT_HINT, removed_machine_at};
 pub use configs::{ConfigSummary, MachineConfigs};
 pub use disk_reader::is_encrypted_file;
 use disk_reader::{DiskReader, ensure_regular_file};

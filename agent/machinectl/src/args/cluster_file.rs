@@ -48,6 +48,15 @@ pub struct ClusterPlanArgs {
     /// Install this machine from the installer image although a disk has an installation, whose data may be erased. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub erase_installation: Vec<String>,
+    /// Time of this revision of the cluster file, in RFC 3339 format. Defaults to the time of the checked-out Git commit.
+    #[arg(long, value_name = "TIME")]
+    pub revision_time: Option<jiff::Timestamp>,
+    /// Update or reset machines although their configs come from a newer revision of the cluster file.
+    #[arg(long)]
+    pub allow_older_revision: bool,
+    /// Apply configs that accept revoked client certificates again.
+    #[arg(long)]
+    pub drop_revocations: bool,
     /// Reboot the machines that have settings which need a reboot, one at a time.
     #[arg(long)]
     pub reboot: bool,

@@ -152,6 +152,25 @@ impl ClusterChecks {
 /// The advice for removing the machine that is the cluster's endpoint.
 pub const MOVE_ENDPOINT_HINT: &str = "change the endpoint first (docs/operations/endpoint.md), or give the address to a new control plane";
 
+/// Returns the machine with `state: removed` that has the endpoint's address, unless a present
+/// control plane has that address too.
+pub fn removed_machine_at(
+    definition: &ClusterDefinition,
+    endpoint: &machine_config::Endpoint,
+) -> Option<String> {
+    let find = |state: MachineState| {
+        definition.machines.iter().find(|entry| {
+            entry.state == state
+                && (state == MachineState::Removed || entry.role.is_control_plane())
+                && addresses_of(entry, None).is_endpoint(endpoint)
+        })
+    };
+    let removed = find(MachineState::Removed)?;
+    find(MachineState::Present)
+        .is_none()
+        .then(|| removed.name.clone())
+}
+
 fn minor_of(config: &MachineConfig) -> u16 {
     config.configured_kubernetes_version().minor()
 }

@@ -6,13 +6,18 @@
 
 mod apply;
 mod compare;
+mod confirmation;
 mod enrol;
+mod erased_disks;
 mod execute;
 mod extensions;
 mod installer;
 mod observed;
 mod plan;
 mod report;
+mod restarts;
+mod retired_keys;
+mod revision;
 mod survey;
 
 use std::collections::{BTreeSet, HashMap};
@@ -50,7 +55,8 @@ pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(
     output::print_result(args.plan.output.format, &value, || {
         report::to_text(&cluster, &survey, &plan)
     })?;
-    report::fail_if_machines_were_skipped(&plan)?;
+    report::fail_if_secrets_are_outdated(&plan)?;
+    report::fail_if_machines_were_skipped(&survey, &plan)?;
     if args.exit_code && report::differs(&survey, &plan) {
         let message = format!("the cluster differs from {}", cluster.file.path.display());
         return Err(Failure::new(FailureKind::Differs, message));
@@ -61,6 +67,8 @@ pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(
 /// A cluster file, with the credentials and addresses to reach its machines.
 struct ManagedCluster {
     file: ClusterFile,
+    /// The time of the file's revision, if it is known.
+    revision: Option<jiff::Timestamp>,
     /// A session whose context lists the control planes.
     session: Session,
     /// The machines that `-n` selects. `None` selects all machines.
@@ -128,6 +136,9 @@ impl ManagedCluster {
             session: Session::from_context(context, session::timeouts_from_args(common)),
             selected: (!selected.is_empty()).then_some(selected),
             old_addresses,
+            revision: args
+                .revision_time
+                .or_else(|| revision::commit_time(&source.file)),
             extensions: extensions::open_files(&file)?,
             warnings,
             file,
@@ -151,6 +162,9 @@ impl ManagedCluster {
             replace: args.replace.iter().cloned().collect(),
             erase_installation: args.erase_installation.iter().cloned().collect(),
             removed_endpoints: self.file.removed_endpoints.clone(),
+            revision: self.revision,
+            allow_older_revision: args.allow_older_revision,
+            drop_revocations: args.drop_revocations,
             reboot: args.reboot,
             can_read_codes,
             extension_files: (self.extensions.files.iter())

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::execute::Executor;
 use super::observed::Survey;
 use super::plan::{self, Action, BlockerKind, Goal, Phase, Plan, Step};
-use super::{ManagedCluster, report, survey};
+use super::{ManagedCluster, confirmation, report, survey};
 use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
 use crate::failure::{Failure, FailureKind};
 use crate::wait::ProgressPrinter;
@@ -79,9 +79,20 @@ impl Run<'_> {
         } else {
             Some(confirm(&plan)?)
         };
+        let reviewed = confirmed.is_some().then(|| survey.clone());
+        // The prompt may have been open for a long time.
+        if confirmed.is_some() && plan.has_changes() {
+            (survey, plan) = self.survey_and_plan().await;
+            self.fail_if_blocked(&plan)?;
+        }
         while let Some(phase) = plan.steps.first().map(|step| step.phase) {
             let steps = plan.first_phase();
             for step in steps {
+                if let Some(reviewed) = &reviewed {
+                    let key = (Action::UpdateConfig, step.machine.clone());
+                    let own_updates = self.counts.get(&key).copied().unwrap_or(0);
+                    confirmation::check_generation(step, reviewed, &survey, own_updates)?;
+                }
                 self.admit(step, &plan, confirmed.as_ref())?;
             }
             let mut executor = Executor {
@@ -103,7 +114,7 @@ impl Run<'_> {
             self.fail_if_blocked(&plan)?;
         }
         self.print_summary(&survey, &plan);
-        report::fail_if_machines_were_skipped(&plan)
+        report::fail_if_machines_were_skipped(&survey, &plan)
     }
 
     /// Surveys the cluster until every machine responds or `--wait-for-machines` has passed.
@@ -133,7 +144,7 @@ impl Run<'_> {
                 {
                     None
                 }
-                (Some(name), _) => Some(format!("{name} does not respond")),
+                (Some(name), _) => Some(format!("cannot connect to {name}")),
                 (None, Some(blocker)) if may_pass(blocker.kind) => Some(blocker.message.clone()),
                 (None, _) => None,
             };

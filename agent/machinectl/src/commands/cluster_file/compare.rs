@@ -1,14 +1,14 @@
 //! Compares one machine's config with the cluster file, by a dry run on the machine.
 
 use jiff::Timestamp;
-use machine_config::cluster_file::{self, FieldChange, MachineEntry, RenderedConfig};
+use machine_config::cluster_file::{self, FieldChange, MachineEntry, MachineState, RenderedConfig};
 use machine_pki::Secret;
 use machined_proto::v1::{
     ApplyConfigRequest, ApplyMode, Generation, GetConfigRequest, ListGenerationsRequest,
 };
 
 use super::observed::{ConfigDifference, ConfigState};
-use super::{ManagedCluster, USER_SUFFIX};
+use super::{ManagedCluster, USER_SUFFIX, erased_disks, restarts, revision};
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::files;
@@ -17,6 +17,17 @@ impl ManagedCluster {
     /// Returns a machine's config, with `held_version` instead of the file's Kubernetes version if
     /// it is set. Only a rollout may change the minor version.
     pub(super) fn config_for(
+        &self,
+        entry: &MachineEntry,
+        held_version: Option<&str>,
+        revision: Option<Timestamp>,
+    ) -> Result<RenderedConfig, Failure> {
+        let mut config = self.render_config(entry, held_version)?;
+        config.text = Secret::new(revision::comment(revision) + config.text.expose());
+        Ok(config)
+    }
+
+    fn render_config(
         &self,
         entry: &MachineEntry,
         held_version: Option<&str>,
@@ -54,13 +65,46 @@ pub(super) fn apply_request(
     }
 }
 
-/// Returns `cluster.kubernetesVersion` as it is written in the machine's active config.
-pub(super) async fn stored_kubernetes_version(
-    link: &ApiConnection,
-) -> Result<Option<String>, Failure> {
-    let generations = list_generations(link).await?;
-    let stored = stored_config(link, &generations).await?;
-    Ok(cluster_file::stored_kubernetes_version(&stored))
+/// A machine's config history, and its active config with secrets redacted.
+pub(super) struct StoredConfig {
+    generations: Vec<Generation>,
+    pub(super) text: String,
+}
+
+impl StoredConfig {
+    /// Lists the generations first, so that any later change makes the update fail.
+    pub(super) async fn fetch(link: &ApiConnection) -> Result<Self, Failure> {
+        let generations = list_generations(link).await?;
+        let text = stored_config(link, &generations).await?;
+        Ok(Self { generations, text })
+    }
+
+    pub(super) fn newest(&self) -> Option<&Generation> {
+        self.generations
+            .iter()
+            .max_by_key(|generation| generation.number)
+    }
+
+    /// Returns the machine with `state: removed` that is the endpoint in this config of `entry`.
+    pub(super) fn removed_endpoint(
+        &self,
+        cluster: &ManagedCluster,
+        entry: &MachineEntry,
+    ) -> Option<String> {
+        let definition = &cluster.file.definition;
+        if definition
+            .machines
+            .iter()
+            .all(|one| one.state != MachineState::Removed)
+        {
+            return None;
+        }
+        let endpoint = cluster_file::stored_endpoint(&self.text)?;
+        let name = crate::cluster_file::removed_machine_at(definition, &endpoint)?;
+        let new = cluster.file.configs.render(&entry.name)?.config;
+        let becomes_virtual_ip = new.virtual_ips().any(|ip| endpoint.ip() == Some(ip));
+        (!becomes_virtual_ip).then_some(name)
+    }
 }
 
 pub(super) async fn compare_config(
@@ -68,11 +112,12 @@ pub(super) async fn compare_config(
     entry: &MachineEntry,
     link: &ApiConnection,
     held_version: Option<&str>,
+    stored: &StoredConfig,
 ) -> Result<ConfigState, Failure> {
-    // List the generations first, so that any later change makes the update fail.
-    let generations = list_generations(link).await?;
     let dry_run = async {
-        let config = cluster.config_for(entry, held_version)?;
+        // An older agent compares text, so the dry run keeps the machine's revision comment.
+        let config =
+            cluster.config_for(entry, held_version, revision::recorded_in(&stored.text))?;
         let request = apply_request(&cluster.file.with_secrets(&config)?, None);
         let mut client = link.machine_client();
         let response = link
@@ -88,9 +133,7 @@ pub(super) async fn compare_config(
             return Ok(ConfigState::Refused { reason });
         }
     };
-    let newest = generations
-        .iter()
-        .max_by_key(|generation| generation.number);
+    let newest = stored.newest();
     let unconfirmed = newest.filter(|newest| matches!(newest.state.as_str(), "staged" | "trying"));
     let (config_differs, secrets_change) = match &response.comparison {
         Some(comparison) => (comparison.config_differs, comparison.secrets_differ),
@@ -101,7 +144,7 @@ pub(super) async fn compare_config(
         return Ok(ConfigState::Current);
     }
     let changes = if config_differs {
-        changed_fields(&stored_config(link, &generations).await?, &config)?
+        changed_fields(&stored.text, &config)?
     } else {
         Vec::new()
     };
@@ -113,14 +156,23 @@ pub(super) async fn compare_config(
         .comparison
         .into_iter()
         .flat_map(|comparison| comparison.next_boot);
+    let (old, new) = (
+        cluster_file::parse_redacted_config(&stored.text),
+        &config.config,
+    );
     Ok(ConfigState::Differs(ConfigDifference {
         newest_generation: newest.map_or(0, |newest| newest.number),
         changes,
         secrets_change,
+        drops_revocation: cluster_file::drops_revocation(&stored.text, new),
+        restarts: old
+            .as_ref()
+            .and_then(|old| restarts::predict(old, new, &cluster.file.secrets, entry.cluster_ip())),
+        erases: erased_disks::by_volumes(old.as_ref(), new, &[]),
         needs_reboot: needs_reboot
             .map(|text| cluster.file.definition.scrub(text))
             .collect(),
-        drift: describe_drift(&generations, unconfirmed),
+        drift: describe_drift(&stored.generations, unconfirmed),
     }))
 }
 

@@ -7,7 +7,7 @@ use machine_config::cluster_file::MachineEntry;
 use machine_pki::code::EnrolmentCode;
 
 use super::execute::Executor;
-use super::installer::installed_disks;
+use super::installer::{installed_disks, list_disks};
 use super::observed::Found;
 use super::plan::{Blocker, Phase, Step};
 use crate::args::{InstallArgs, OutputArgs};
@@ -109,7 +109,11 @@ impl Executor<'_> {
         code: Option<&EnrolmentCode>,
     ) -> Result<(), Failure> {
         let cluster = &*self.cluster;
-        let config = cluster.config_for(entry, self.survey.version_in_force.as_deref())?;
+        let config = cluster.config_for(
+            entry,
+            self.survey.version_in_force.as_deref(),
+            cluster.revision,
+        )?;
         let document = cluster.file.document(&config)?;
         let link = match code {
             Some(code) => enrol::connect_with_code(target, code, cluster.session.limits).await?,
@@ -121,7 +125,8 @@ impl Executor<'_> {
             ))
             .with_next_step("run machinectl apply again"));
         }
-        let sent = if let Some(disks) = installed_disks(&link).await? {
+        let sent = if let Some(disks) = list_disks(&link).await? {
+            let disks = installed_disks(&disks);
             // The survey cannot list the disks of a machine that shows an enrolment code.
             if !disks.is_empty() && !self.args.plan.erase_installation.contains(&entry.name) {
                 let blocker = Blocker::already_installed(&entry.name, &disks);

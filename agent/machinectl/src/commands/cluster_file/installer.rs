@@ -6,10 +6,10 @@ use machined_proto::v1::{Disk, InstallRequest};
 use crate::client::ApiConnection;
 use crate::failure::Failure;
 
-/// Describes each disk that has an installation. Returns `None` if the machine does not run from
-/// an installer image. The request has no config, so it writes nothing.
-pub(super) async fn installed_disks(link: &ApiConnection) -> Result<Option<Vec<String>>, Failure> {
-    let list_disks = async {
+/// Lists the machine's disks. Returns `None` if the machine does not run from an installer image.
+/// The request has no config, so it writes nothing.
+pub(super) async fn list_disks(link: &ApiConnection) -> Result<Option<Vec<Disk>>, Failure> {
+    let call = async {
         let mut client = link.enrolment_client();
         let mut responses = match client.install(InstallRequest::default()).await {
             Ok(response) => response.into_inner(),
@@ -19,11 +19,14 @@ pub(super) async fn installed_disks(link: &ApiConnection) -> Result<Option<Vec<S
         let first = responses.message().await;
         let first = first.map_err(|status| link.grpc_status_to_failure("install", &status))?;
         let plan = first.and_then(|response| response.plan).unwrap_or_default();
-        let disks: Vec<_> = plan.disks.iter().filter_map(describe_installed).collect();
-        Ok(Some(disks))
+        Ok(Some(plan.disks))
     };
-    link.with_call_timeout("install", Box::pin(list_disks))
-        .await
+    link.with_call_timeout("install", Box::pin(call)).await
+}
+
+/// Describes each disk that has an installation.
+pub(super) fn installed_disks(disks: &[Disk]) -> Vec<String> {
+    disks.iter().filter_map(describe_installed).collect()
 }
 
 fn describe_installed(disk: &Disk) -> Option<String> {

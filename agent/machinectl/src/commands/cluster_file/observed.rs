@@ -1,10 +1,13 @@
 //! The observed state of a cluster, which `survey` collects and `plan` evaluates.
 
-use machine_config::Role;
+use jiff::Timestamp;
 use machine_config::cluster_file::{FieldChange, MachineState};
+use machine_config::{Role, RotationScope};
 use machine_plan::release::OsVersion;
 use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
+
+use super::erased_disks::ErasedDisk;
 
 /// Everything that was observed about a cluster at one time.
 #[derive(Debug, Clone)]
@@ -29,6 +32,8 @@ pub(super) struct SurveyedMachine {
     /// The extensions that the cluster file names for the machine.
     pub(super) wanted_extensions: Vec<String>,
     pub(super) found: Found,
+    /// The disks that the machine's steps erase.
+    pub(super) erases: Vec<ErasedDisk>,
 }
 
 /// What responded at a machine's address.
@@ -58,6 +63,17 @@ pub(super) enum Found {
 #[derive(Debug, Clone, Default)]
 pub(super) struct ConfiguredMachine {
     pub(super) generation: u64,
+    /// The highest generation, which may be staged or reverted.
+    pub(super) newest_generation: u64,
+    /// The revision of the cluster file that the active config comes from.
+    pub(super) revision: Option<Timestamp>,
+    /// A scope in which the machine has replaced the keys of the secrets file.
+    pub(super) outdated_secrets: Option<RotationScope>,
+    /// The machine with `state: removed` that is the endpoint in the active config.
+    pub(super) removed_endpoint: Option<String>,
+    /// The data that a reset loses, if the machine is to be removed.
+    pub(super) lost_in_reset: Vec<String>,
+    pub(super) reset_warnings: Vec<String>,
     pub(super) os_version: Option<OsVersion>,
     /// The lowest and the highest minor version of the machine's Kubernetes components.
     pub(super) kubernetes_minors: Option<(u16, u16)>,
@@ -117,6 +133,10 @@ pub(super) struct ConfigDifference {
     pub(super) newest_generation: u64,
     pub(super) changes: Vec<FieldChange>,
     pub(super) secrets_change: bool,
+    pub(super) drops_revocation: bool,
+    /// The components that the changed settings restart. `None` if they cannot be predicted.
+    pub(super) restarts: Option<Vec<String>>,
+    pub(super) erases: Vec<ErasedDisk>,
     /// The changes that will take effect only after a reboot.
     pub(super) needs_reboot: Vec<String>,
     /// Describes a change to the machine that `apply` did not make.

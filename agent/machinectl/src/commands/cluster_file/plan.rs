@@ -3,8 +3,10 @@
 mod data_loss;
 mod extensions;
 mod guards;
+mod outdated_files;
 #[cfg(test)]
 mod tests;
+mod unhealthy;
 mod upgrade;
 
 use std::collections::BTreeSet;
@@ -34,6 +36,10 @@ pub(super) struct Goal {
     pub(super) erase_installation: BTreeSet<String>,
     /// The machines that are removed or gone although they are the Kubernetes API endpoint.
     pub(super) removed_endpoints: BTreeSet<String>,
+    /// The time of the file's revision, if it is known.
+    pub(super) revision: Option<jiff::Timestamp>,
+    pub(super) allow_older_revision: bool,
+    pub(super) drop_revocations: bool,
     pub(super) reboot: bool,
     /// Whether enrolment codes are available, from a terminal or from console logs.
     pub(super) can_read_codes: bool,
@@ -105,6 +111,9 @@ pub(super) enum BlockerKind {
     ExtensionsFailed,
     AlreadyInstalled,
     EndpointRemoved,
+    OlderRevision,
+    RevocationDropped,
+    SecretsOutdated,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -125,6 +134,8 @@ pub(super) struct Plan {
     pub(super) rollout: Option<RolloutTarget>,
     /// The selected machines whose state is unknown, and which therefore get no step.
     pub(super) skipped: Vec<String>,
+    /// Whether steps for workers were left out because another worker is unreachable.
+    pub(super) holds_workers: bool,
     /// The Nodes and etcd members that the file does not name. They are never changed.
     pub(super) unlisted: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -167,10 +178,14 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.plan_bootstrap();
     planner.plan_reboots();
     planner.check_failed_extensions();
+    planner.check_revision();
+    planner.check_revocations();
+    planner.hold_workers();
     planner.postpone_needless_waits();
     planner.plan.steps.sort_by_key(|step| step.phase);
     planner.check_names();
     planner.check_endpoint();
+    planner.check_previous_endpoint();
     planner.check_installations();
     let mut plan = planner.plan;
     // Machines reboot during a rollout, so the rest is evaluated only after the rollout.
@@ -180,6 +195,10 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
         .is_some_and(|step| step.phase == Phase::FollowRollout)
     {
         plan.blockers.clear();
+    }
+    // Outdated secrets come first, because they cause other blockers.
+    if let Some(blocker) = outdated_files::secrets_blocker(survey) {
+        plan.blockers.insert(0, blocker);
     }
     plan
 }
@@ -227,8 +246,7 @@ impl<'a> Planner<'a> {
         for machine in machines {
             let name = machine.name.as_str();
             let (node, member) = (self.survey.node(name), self.survey.member(name));
-            let was_reset = machine.awaits_enrolment()
-                || node.is_some_and(|node| !node.reset_operation.is_empty());
+            let was_reset = node.is_some_and(|node| !node.reset_operation.is_empty());
             let lists_are_known = self.survey.nodes.is_ok()
                 && (machine.role == Role::Worker || self.survey.members.is_ok());
             match (machine.state, machine.configured()) {
@@ -238,7 +256,12 @@ impl<'a> Planner<'a> {
                     format!("{name} is marked as gone, but it still responds"),
                     "set state: removed to drain and reset the machine",
                 ),
-                (_, Some(_)) => self.add(Phase::Reset, Action::Reset, machine),
+                (_, Some(found)) => {
+                    self.add(Phase::Reset, Action::Reset, machine);
+                    for warning in &found.reset_warnings {
+                        self.plan.warnings.push(format!("{name}: {warning}"));
+                    }
+                }
                 (_, None) if !lists_are_known && self.state == ClusterState::Running => {
                     self.plan.skipped.push(name.to_owned());
                     self.plan.warnings.push(format!(
@@ -247,9 +270,16 @@ impl<'a> Planner<'a> {
                 }
                 (MachineState::Removed, None) if !was_reset => {
                     if node.is_some() || member.is_some() {
+                        let why = match machine.found {
+                            Found::Untrusted { .. } => "authentication failed",
+                            _ if machine.awaits_enrolment() => {
+                                "the machine at its address has no config, and its disk may still have the cluster's keys"
+                            }
+                            _ => "it does not respond",
+                        };
                         self.plan.skipped.push(name.to_owned());
                         self.plan.warnings.push(format!(
-                            "{name} cannot be reset because it does not respond; if the machine no longer exists, set state: gone"
+                            "{name} cannot be reset because {why}; if the machine was wiped or no longer exists, set state: gone"
                         ));
                     }
                 }
@@ -279,8 +309,8 @@ impl<'a> Planner<'a> {
         // does not carry a bad setting past the machine on which it failed.
         machines.sort_by_key(|(machine, found)| {
             (
-                role_rank(machine.role),
                 found.is_healthy,
+                role_rank(machine.role),
                 machine.difference().is_none(),
             )
         });
@@ -345,7 +375,10 @@ impl<'a> Planner<'a> {
     }
 
     fn plan_reboots(&mut self) {
-        for machine in self.selected() {
+        let mut machines = self.selected();
+        // If a reboot does not repair an unhealthy machine, the run stops before the healthy ones.
+        machines.sort_by_key(|machine| machine.configured().is_some_and(|found| found.is_healthy));
+        for machine in machines {
             let is_pending = machine.configured().is_some_and(|found| {
                 !found.pending_reboot.is_empty() || found.extensions.will_change
             });
@@ -354,32 +387,6 @@ impl<'a> Planner<'a> {
                 .is_some_and(|one| !one.needs_reboot.is_empty());
             if self.goal.reboot && machine.is_present() && (is_pending || will_be_pending) {
                 self.add(Phase::Reboot, Action::Reboot, machine);
-            }
-        }
-    }
-
-    /// Moves a wait to the end if no later step depends on it. Every step depends on healthy
-    /// control planes, but only the update of another worker depends on a healthy worker.
-    fn postpone_needless_waits(&mut self) {
-        let workers = self
-            .survey
-            .machines
-            .iter()
-            .filter(|machine| machine.role == Role::Worker);
-        let workers: BTreeSet<_> = workers.map(|machine| &machine.name).collect();
-        let is_worker = |step: &Step| {
-            step.machine
-                .as_ref()
-                .is_some_and(|name| workers.contains(name))
-        };
-        let steps = &mut self.plan.steps;
-        let has_changes = steps.iter().any(|step| step.action != Action::Wait);
-        let updates_worker = steps.iter().any(|step| {
-            (step.phase, step.action) == (Phase::Configs, Action::UpdateConfig) && is_worker(step)
-        });
-        for step in steps.iter_mut().filter(|step| step.action == Action::Wait) {
-            if !has_changes || (is_worker(step) && !updates_worker) {
-                step.phase = Phase::FinalWait;
             }
         }
     }

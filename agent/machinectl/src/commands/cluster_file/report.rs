@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use similar::TextDiff;
 
 use super::ManagedCluster;
-use super::observed::{Survey, SurveyedMachine};
-use super::plan::{Action, Phase, Plan, RolloutTarget, Step};
+use super::observed::{Found, Survey, SurveyedMachine};
+use super::plan::{Action, BlockerKind, Phase, Plan, RolloutTarget, Step};
 use crate::failure::Failure;
 use crate::name;
 use crate::output::pluralize;
@@ -23,20 +23,47 @@ pub(super) fn differs(survey: &Survey, plan: &Plan) -> bool {
         .iter()
         .filter_map(SurveyedMachine::configured);
     plan.has_changes()
+        || plan.holds_workers
         || !plan.blockers.is_empty()
         || configured.any(|machine| !machine.not_applied.is_empty())
 }
 
-pub(super) fn fail_if_machines_were_skipped(plan: &Plan) -> Result<(), Failure> {
+pub(super) fn fail_if_secrets_are_outdated(plan: &Plan) -> Result<(), Failure> {
+    match plan
+        .blockers
+        .iter()
+        .find(|one| one.kind == BlockerKind::SecretsOutdated)
+    {
+        Some(blocker) => {
+            Err(Failure::refused(blocker.message.clone()).with_next_step(blocker.next.clone()))
+        }
+        None => Ok(()),
+    }
+}
+
+pub(super) fn fail_if_machines_were_skipped(survey: &Survey, plan: &Plan) -> Result<(), Failure> {
     if plan.skipped.is_empty() {
         return Ok(());
     }
+    let skipped = || plan.skipped.iter().filter_map(|name| survey.machine(name));
+    let untrusted = skipped().filter(|machine| matches!(machine.found, Found::Untrusted { .. }));
+    let untrusted: Vec<_> = untrusted.map(|machine| machine.name.clone()).collect();
+    let next = if !untrusted.is_empty() {
+        format!(
+            "authentication with {} failed: check the addresses, use the cluster's newest secrets file, and check your clock and cluster.revokedClients",
+            list_names(&untrusted)
+        )
+    } else if skipped().any(SurveyedMachine::awaits_enrolment) {
+        "follow the plan's warnings about these machines".to_owned()
+    } else {
+        "run the command again when the machines respond".to_owned()
+    };
     Err(Failure::unreachable(format!(
         "skipped {} whose state is unknown: {}",
         pluralize(plan.skipped.len(), "machine"),
         list_names(&plan.skipped)
     ))
-    .with_next_step("run the command again when the machines respond"))
+    .with_next_step(next))
 }
 
 pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) -> Value {
@@ -86,6 +113,8 @@ fn machine_to_json(machine: &SurveyedMachine) -> Value {
         "extensionsToSend": found.map_or(&[][..], |found| &found.extensions.to_send),
         "needsReboot": needs_reboot(machine),
         "notApplied": found.map_or(&[][..], |found| &found.not_applied),
+        "erases": machine.erases,
+        "restarts": difference.map_or(Some(&[][..]), |one| one.restarts.as_deref()),
     })
 }
 
@@ -244,6 +273,22 @@ fn machine_details(machine: &SurveyedMachine, plan: &Plan) -> String {
         } else if difference.changes.is_empty() && difference.drift.is_none() {
             lines.push("~ a value that is not shown, such as a Secret in a manifest".to_owned());
         }
+        match difference.restarts.as_deref() {
+            Some([]) => {}
+            Some(names) => lines.push(format!("restarts: {}", names.join(", "))),
+            None => {
+                lines.push("restarts: cannot be predicted from the machine's config".to_owned())
+            }
+        }
+        if difference.secrets_change {
+            lines.push("may restart: the components that read the changed secrets".to_owned());
+        }
+    }
+    for erased in &machine.erases {
+        lines.push(format!(
+            "ERASES ({}) {}: {}",
+            erased.reason, erased.disk, erased.contents
+        ));
     }
     let to_send = machine
         .configured()

@@ -3,16 +3,17 @@
 
 use futures_util::StreamExt;
 use machine_config::KubernetesVersion;
-use machine_config::cluster_file::{MachineEntry, MachineState};
+use machine_config::cluster_file::{MachineEntry, MachineState, stored_kubernetes_version};
 use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{
-    EtcdMembersRequest, GetMinorsRequest, GetMinorsResponse, GetRolloutRequest, ListNodesRequest,
-    StatusRequest,
+    Disk, EtcdMembersRequest, GetMinorsRequest, GetMinorsResponse, GetRolloutRequest,
+    ListNodesRequest, ResetRequest, ResetScope, StatusRequest,
 };
 
-use super::observed::{ConfiguredMachine, Found, Survey, SurveyedMachine};
-use super::{ManagedCluster, compare, extensions, installer};
+use super::erased_disks::{self, ErasedDisk};
+use super::observed::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
+use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision};
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::failure::{Failure, FailureKind};
@@ -95,7 +96,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     let forgotten = forgotten.into_iter();
     survey
         .machines
-        .extend(forgotten.map(|entry| surveyed(cluster, entry, Found::NotContacted)));
+        .extend(forgotten.map(|entry| surveyed(cluster, entry, Found::NotContacted, None)));
     let order: std::collections::HashMap<_, _> = entries
         .iter()
         .map(|entry| &entry.name)
@@ -173,11 +174,11 @@ async fn survey_machines(
     upgrade_is_pending: bool,
 ) -> Vec<SurveyedMachine> {
     let pending = entries.into_iter().map(async |entry| {
-        let found = match cluster.target(entry) {
+        let (found, disks) = match cluster.target(entry) {
             Some(target) => Box::pin(identify(cluster, entry, &target, upgrade_is_pending)).await,
-            None => Found::NotContacted,
+            None => (Found::NotContacted, None),
         };
-        surveyed(cluster, entry, found)
+        surveyed(cluster, entry, found, disks.as_deref())
     });
     let pending = futures_util::stream::iter(pending);
     pending
@@ -186,31 +187,82 @@ async fn survey_machines(
         .await
 }
 
-fn surveyed(cluster: &ManagedCluster, entry: &MachineEntry, found: Found) -> SurveyedMachine {
+fn surveyed(
+    cluster: &ManagedCluster,
+    entry: &MachineEntry,
+    found: Found,
+    installer_disks: Option<&[Disk]>,
+) -> SurveyedMachine {
+    let mut erases = disks_to_erase(cluster, entry, &found, installer_disks);
+    for erased in &mut erases {
+        for text in [&mut erased.disk, &mut erased.contents] {
+            *text = cluster.file.definition.scrub(std::mem::take(text));
+        }
+    }
     SurveyedMachine {
         name: entry.name.clone(),
         role: entry.role,
         state: entry.state,
         wanted_extensions: extensions::wanted_by(cluster, entry),
         found,
+        erases,
     }
 }
 
+fn disks_to_erase(
+    cluster: &ManagedCluster,
+    entry: &MachineEntry,
+    found: &Found,
+    installer_disks: Option<&[Disk]>,
+) -> Vec<ErasedDisk> {
+    match found {
+        _ if !cluster.is_selected(&entry.name) => Vec::new(),
+        Found::Configured(machine) => match &machine.config {
+            ConfigState::Differs(difference) => difference.erases.clone(),
+            _ if entry.state == MachineState::Removed => {
+                vec![erased_disks::by_reset(&machine.lost_in_reset)]
+            }
+            _ => Vec::new(),
+        },
+        Found::AwaitingWithBundle
+        | Found::InstalledInInstaller { .. }
+        | Found::AwaitingWithCode => {
+            let Some(rendered) = cluster.file.configs.render(&entry.name) else {
+                return Vec::new();
+            };
+            let (mut erases, disks) = (Vec::new(), installer_disks.unwrap_or_default());
+            // A machine that shows a code may run from an installer image.
+            if installer_disks.is_some() || matches!(found, Found::AwaitingWithCode) {
+                erases.extend(erased_disks::by_install(&rendered.config, disks));
+            }
+            erases.extend(erased_disks::by_volumes(None, &rendered.config, disks));
+            erases
+        }
+        Found::Untrusted { .. } | Found::Unreachable { .. } | Found::NotContacted => Vec::new(),
+    }
+}
+
+/// Returns what responds at the address and, for an installer image, the machine's disks.
 async fn identify(
     cluster: &ManagedCluster,
     entry: &MachineEntry,
     target: &Target,
     upgrade_is_pending: bool,
-) -> Found {
+) -> (Found, Option<Vec<Disk>>) {
     let failure = match cluster.session.connect_allow_unconfigured(target).await {
-        Ok(link) if link.awaits_enrolment() => match installer::installed_disks(&link).await {
-            Ok(Some(disks)) if !disks.is_empty() => return Found::InstalledInInstaller { disks },
-            Ok(_) => return Found::AwaitingWithBundle,
+        Ok(link) if link.awaits_enrolment() => match installer::list_disks(&link).await {
+            Ok(all) => {
+                let disks = installer::installed_disks(all.as_deref().unwrap_or_default());
+                if disks.is_empty() {
+                    return (Found::AwaitingWithBundle, all);
+                }
+                return (Found::InstalledInInstaller { disks }, all);
+            }
             Err(failure) => failure,
         },
         Ok(link) if link.is_configured() => {
             match Box::pin(observe(cluster, entry, &link, upgrade_is_pending)).await {
-                Ok(machine) => return Found::Configured(Box::new(machine)),
+                Ok(machine) => return (Found::Configured(Box::new(machine)), None),
                 Err(failure) => failure,
             }
         }
@@ -219,13 +271,13 @@ async fn identify(
     };
     let reason = cluster.scrub(failure.clone()).message;
     if failure.kind != FailureKind::NotPermitted {
-        return Found::Unreachable { reason };
+        return (Found::Unreachable { reason }, None);
     }
     // The name is unverified. Enrolment still requires the machine to prove that it knows the code.
     let link = client::connect_unverified(target, cluster.session.limits).await;
     match link.ok().and_then(|link| link.peer) {
-        Some(peer) if peer.common_name == CODE_CERTIFICATE_NAME => Found::AwaitingWithCode,
-        _ => Found::Untrusted { reason },
+        Some(peer) if peer.common_name == CODE_CERTIFICATE_NAME => (Found::AwaitingWithCode, None),
+        _ => (Found::Untrusted { reason }, None),
     }
 }
 
@@ -279,8 +331,11 @@ async fn observe(
         .collect();
     let is_ready = status.node_ready || !cluster.expects_ready(&entry.name);
     let scrub = |text: &String| cluster.file.definition.scrub(text.clone());
+    let stored = Box::pin(compare::StoredConfig::fetch(link)).await?;
     let mut machine = ConfiguredMachine {
         generation: status.generation,
+        newest_generation: stored.newest().map_or(0, |newest| newest.number),
+        revision: revision::recorded_in(&stored.text),
         os_version: status
             .system
             .as_ref()
@@ -298,20 +353,43 @@ async fn observe(
             .map(|order| order.id),
         ..ConfiguredMachine::default()
     };
+    if entry.role.holds_ca_keys() {
+        machine.outdated_secrets =
+            Box::pin(retired_keys::query(link, &cluster.file.secrets)).await?;
+    }
+    if entry.state == MachineState::Removed
+        && cluster.is_selected(&entry.name)
+        && machine.reset_operation.is_none()
+    {
+        let request = ResetRequest {
+            dry_run: true,
+            scope: ResetScope::Etcd.into(),
+            ..ResetRequest::default()
+        };
+        // The reset step repeats the preflight checks, which an earlier step may yet satisfy.
+        match Box::pin(link.await_response("reset preview", client.reset(request))).await {
+            Ok(preview) => {
+                machine.lost_in_reset = preview.lost;
+                machine.reset_warnings = preview.warnings.iter().map(scrub).collect();
+            }
+            Err(failure) => machine.reset_warnings.push(scrub(&failure.message)),
+        }
+    }
     if entry.state != MachineState::Present {
         return Ok(machine);
     }
+    machine.removed_endpoint = stored.removed_endpoint(cluster, entry);
     machine.extensions = extensions::observe(cluster, entry, link).await?;
     let is_behind = |(lowest, _)| lowest < cluster.file.kubernetes_minor;
     if machine
         .kubernetes_minors
         .map_or(upgrade_is_pending, is_behind)
     {
-        machine.held_version = compare::stored_kubernetes_version(link).await?;
+        machine.held_version = stored_kubernetes_version(&stored.text);
     }
     if cluster.is_selected(&entry.name) {
         let held = machine.held_version.as_deref();
-        machine.config = compare::compare_config(cluster, entry, link, held).await?;
+        machine.config = compare::compare_config(cluster, entry, link, held, &stored).await?;
     }
     Ok(machine)
 }

@@ -74,6 +74,24 @@ impl Planner<'_> {
         }
     }
 
+    /// Nodes use an old endpoint until they reboot, so one run cannot both move and reset it.
+    pub(super) fn check_previous_endpoint(&mut self) {
+        let survey = self.survey;
+        let in_use = survey.machines.iter().find_map(|user| {
+            let name = user.configured()?.removed_endpoint.as_deref()?;
+            let is_reset = survey.machine(name)?.configured().is_some() && self.has_step_for(name);
+            (is_reset && !self.goal.removed_endpoints.contains(name)).then_some((name, &user.name))
+        });
+        if let Some((name, user)) = in_use {
+            self.block(
+                BlockerKind::EndpointRemoved,
+                Some(name),
+                format!("cannot remove {name}: {user} still uses it as the Kubernetes API endpoint"),
+                "apply the new endpoint without state: removed, reboot all machines (docs/operations/endpoint.md), and then remove the machine",
+            );
+        }
+    }
+
     fn has_step_for(&self, name: &str) -> bool {
         self.plan
             .steps

@@ -1,6 +1,8 @@
 use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
+mod mistakes;
+
 use super::*;
 use crate::commands::cluster_file::observed::{ConfigDifference, ConfiguredMachine};
 
@@ -70,6 +72,7 @@ impl World {
             },
             state: MachineState::Present,
             found: Found::AwaitingWithBundle,
+            erases: Vec::new(),
         });
     }
 
@@ -283,11 +286,11 @@ fn configs_change_by_role_and_never_past_an_unhealthy_machine() {
     world.change("c1");
     world.configured("c2").is_healthy = false;
     world.configured("w2").is_healthy = false;
-    assert_eq!(world.steps(), "Wait c2, UpdateConfig c1 | Wait w2");
+    assert_eq!(world.steps(), "Wait c2, Wait w2, UpdateConfig c1");
     world.change("c2 w1");
     assert_eq!(
         world.steps(),
-        "UpdateConfig c2, UpdateConfig c1, Wait w2, UpdateConfig w1"
+        "UpdateConfig c2, Wait w2, UpdateConfig c1, UpdateConfig w1"
     );
 }
 

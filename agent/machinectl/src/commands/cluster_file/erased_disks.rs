@@ -1,0 +1,163 @@
+//! Lists the disks that an install, a new data volume or a reset erases.
+//!
+//! Disk selectors are evaluated here, because a survey sends no config to a new machine.
+
+use machine_config::{DataVolume, DiskSelector, MachineConfig};
+use machine_plan::disks::{
+    Disk, DiskContents, DisplaySize, MIN_INSTALL_DISK_BYTES, any_disk_matches,
+};
+use machined_proto::v1;
+use serde::Serialize;
+
+/// The field names and the values of `reason` are part of the JSON output.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct ErasedDisk {
+    pub(super) reason: &'static str,
+    pub(super) disk: String,
+    pub(super) contents: String,
+}
+
+/// Lists the system disks of an install. `disks` is empty if the machine's disks are unknown.
+pub(super) fn by_install(config: &MachineConfig, disks: &[v1::Disk]) -> Vec<ErasedDisk> {
+    let mut disks = disks.to_vec();
+    disks.retain(|disk| disk.bytes >= MIN_INSTALL_DISK_BYTES);
+    let mut erased = vec![select(
+        "install",
+        config.install_disk_selector(),
+        true,
+        &disks,
+    )];
+    erased.extend(
+        config
+            .mirror_disk_selector()
+            .map(|mirror| select("mirror", mirror, true, &disks)),
+    );
+    erased
+}
+
+/// Lists the disks of the data volumes that `new` adds, moves, or newly allows to erase a disk.
+pub(super) fn by_volumes(
+    old: Option<&MachineConfig>,
+    new: &MachineConfig,
+    disks: &[v1::Disk],
+) -> Vec<ErasedDisk> {
+    let existing = old.map(MachineConfig::data_volumes).unwrap_or_default();
+    let is_new = |volume: &&DataVolume| {
+        !existing.iter().any(|old| {
+            old.name == volume.name && old.disk == volume.disk && (old.erase || !volume.erase)
+        })
+    };
+    let describe = |volume: &DataVolume| {
+        let mut erased = select("volume", &volume.disk, volume.erase, disks);
+        erased.contents += &format!("; an existing volume {} is kept", volume.name);
+        erased
+    };
+    new.data_volumes()
+        .iter()
+        .filter(is_new)
+        .map(describe)
+        .collect()
+}
+
+/// Describes a reset, given the data that its dry run reports as lost.
+pub(super) fn by_reset(lost: &[String]) -> ErasedDisk {
+    ErasedDisk {
+        reason: "reset",
+        disk: "the state and etcd partitions".to_owned(),
+        contents: if lost.is_empty() {
+            "unknown contents".to_owned()
+        } else {
+            lost.join("; ")
+        },
+    }
+}
+
+fn select(
+    reason: &'static str,
+    selector: &DiskSelector,
+    may_erase: bool,
+    disks: &[v1::Disk],
+) -> ErasedDisk {
+    let takes_data = may_erase && selector.has_serial_or_wwn();
+    let candidates: Vec<_> = disks
+        .iter()
+        .filter(|disk| (disk.free || takes_data) && is_selected(selector, disk))
+        .collect();
+    let describe = |disk: &&v1::Disk| {
+        format!(
+            "{} ({}, serial {:?})",
+            disk.device,
+            DisplaySize(disk.bytes),
+            disk.serial
+        )
+    };
+    let disk = if !candidates.is_empty() {
+        candidates
+            .iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(" or ")
+    } else if selector.is_empty() {
+        "the disk that the installer chooses".to_owned()
+    } else {
+        format!("the disk that matches {selector}")
+    };
+    let contents = match candidates.as_slice() {
+        [only] => only.holds.as_str(),
+        _ if takes_data => "unknown contents",
+        _ => "only if it is empty",
+    };
+    ErasedDisk {
+        reason,
+        disk,
+        contents: contents.to_owned(),
+    }
+}
+
+fn is_selected(selector: &DiskSelector, disk: &v1::Disk) -> bool {
+    let disk = Disk {
+        path: disk.device.clone(),
+        other_paths: Vec::new(),
+        model: disk.model.clone(),
+        serial: disk.serial.clone(),
+        wwn: disk.wwn.clone(),
+        bytes: disk.bytes,
+        // Selectors ignore the remaining fields.
+        sector_bytes: 0,
+        usb: false,
+        unusable: None,
+        contents: DiskContents::Empty,
+        partitions: Vec::new(),
+    };
+    any_disk_matches(&[disk], selector)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_with_data_is_listed_only_if_its_serial_selects_it() {
+        let disks = [("sda", "ext4"), ("sdb", "empty")].map(|(name, holds)| v1::Disk {
+            device: format!("/dev/{name}"),
+            serial: name.to_owned(),
+            holds: holds.to_owned(),
+            free: holds == "empty",
+            ..v1::Disk::default()
+        });
+        for (serial, may_erase, disk, contents) in [
+            (None, true, "/dev/sdb", "empty"),
+            (Some("sda"), true, "/dev/sda", "ext4"),
+            (Some("sda"), false, "the disk that", "only if it is empty"),
+            (Some("sdc"), true, "the disk that", "unknown contents"),
+        ] {
+            let selector = DiskSelector {
+                serial: serial.map(str::to_owned),
+                ..DiskSelector::default()
+            };
+            let erased = select("volume", &selector, may_erase, &disks);
+            assert!(erased.disk.starts_with(disk), "{erased:?}");
+            assert_eq!(erased.contents, contents);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Blocks a cluster file or a secrets file that would undo a later change.
+
+use super::{Blocker, BlockerKind, MachineState, Planner, Survey};
+
+impl Planner<'_> {
+    /// Only the machines that would change count, so an old revision that undoes nothing passes.
+    pub(super) fn check_revision(&mut self) {
+        let changed = self.selected().into_iter().filter(|machine| {
+            machine.difference().is_some() || machine.state == MachineState::Removed
+        });
+        let revisions = changed
+            .filter_map(|machine| Some((machine.configured()?.revision?, machine.name.as_str())));
+        let Some((newest, name)) = revisions.max() else {
+            return;
+        };
+        let stored = format!("the config of {name} comes from the cluster file of {newest}");
+        match self.goal.revision {
+            Some(own) if own < newest && !self.goal.allow_older_revision => self.block(
+                BlockerKind::OlderRevision,
+                Some(name),
+                format!("{stored}, but this file is from {own}"),
+                "check out the newest commit; to undo the newer changes, revert them in a new commit or add --allow-older-revision",
+            ),
+            Some(_) => {}
+            None => self.plan.warnings.push(format!(
+                "{stored}, and this file may be older because Git reports no commit for it; use a Git checkout, or pass --revision-time"
+            )),
+        }
+    }
+
+    pub(super) fn check_revocations(&mut self) {
+        let dropping = self
+            .selected()
+            .into_iter()
+            .find(|machine| machine.difference().is_some_and(|one| one.drops_revocation));
+        if let Some(machine) = dropping.filter(|_| !self.goal.drop_revocations) {
+            let name = machine.name.as_str();
+            self.block(
+                BlockerKind::RevocationDropped,
+                Some(name),
+                format!("{name} would accept revoked client certificates again"),
+                "add the machine's cluster.revokedClients entries to the cluster file, or add --drop-revocations",
+            );
+        }
+    }
+}
+
+/// Also checks the machines that `-n` leaves out, because a new machine would get the retired keys.
+pub(super) fn secrets_blocker(survey: &Survey) -> Option<Blocker> {
+    survey.machines.iter().find_map(|machine| {
+        let (name, scope) = (&machine.name, machine.configured()?.outdated_secrets?);
+        Some(Blocker {
+            kind: BlockerKind::SecretsOutdated,
+            machine: Some(name.clone()),
+            message: format!("the secrets file is outdated: {name} has replaced its {scope}"),
+            next: "use the secrets file that the last key rotation wrote".to_owned(),
+        })
+    })
+}

@@ -1,0 +1,117 @@
+//! Tests the guards against outdated files and against spreading a bad change.
+
+use jiff::Timestamp;
+use machine_config::RotationScope;
+
+use super::*;
+use crate::commands::cluster_file::{confirmation, report};
+
+#[test]
+fn older_revision_updates_or_resets_a_machine_only_on_request() {
+    for state in [MachineState::Present, MachineState::Removed] {
+        let mut world = World::running("c1 w1");
+        world.configured("w1").revision = Timestamp::from_second(2).ok();
+        world.goal.revision = Timestamp::from_second(1).ok();
+        assert_eq!(world.steps(), "");
+        world.machine("w1").state = state;
+        if state == MachineState::Present {
+            world.change("w1");
+        }
+        assert_eq!(world.blockers(), [BlockerKind::OlderRevision]);
+        world.goal.allow_older_revision = true;
+        assert!(world.blockers().is_empty());
+        world.goal.allow_older_revision = false;
+        for revision in [Timestamp::from_second(2).ok(), None] {
+            world.goal.revision = revision;
+            assert!(world.blockers().is_empty());
+            assert_eq!(world.plan().warnings.is_empty(), revision.is_some());
+        }
+    }
+}
+
+#[test]
+fn revocation_is_dropped_only_on_request() {
+    let mut world = World::running("c1");
+    world.configured("c1").config = ConfigState::Differs(ConfigDifference {
+        drops_revocation: true,
+        ..ConfigDifference::default()
+    });
+    assert_eq!(world.blockers(), [BlockerKind::RevocationDropped]);
+    world.goal.drop_revocations = true;
+    assert_eq!(world.steps(), "UpdateConfig c1");
+}
+
+#[test]
+fn confirmation_does_not_cover_a_generation_from_another_run() {
+    let mut world = World::running("c1");
+    world.change("c1");
+    let (reviewed, plan) = (world.survey.clone(), world.plan());
+    world.configured("c1").newest_generation += 1;
+    let check = |own| confirmation::check_generation(&plan.steps[0], &reviewed, &world.survey, own);
+    assert!(check(0).is_err() && check(1).is_ok());
+}
+
+#[test]
+fn outdated_secrets_neither_enrol_nor_pass_diff() {
+    let mut world = World::running("c1");
+    world.add("w1");
+    world.goal.selected = Some(names("w1"));
+    world.configured("c1").outdated_secrets = Some(RotationScope::Kubernetes);
+    assert_eq!(world.blockers(), [BlockerKind::SecretsOutdated]);
+    assert!(report::fail_if_secrets_are_outdated(&world.plan()).is_err());
+}
+
+#[test]
+fn unreachable_worker_holds_the_other_workers_unless_it_is_new_or_left_out() {
+    let mut world = World::running("c1 w1 w2");
+    world.change("w2");
+    world.add("w3");
+    world.power_off("w3");
+    assert_eq!(world.steps(), "UpdateConfig w2");
+    world.power_off("w1");
+    assert_eq!(world.steps(), "");
+    assert!(report::differs(&world.survey, &world.plan()));
+    world.goal.selected = Some(names("w2"));
+    assert_eq!(world.steps(), "UpdateConfig w2");
+}
+
+#[test]
+fn reboots_do_not_pass_an_unhealthy_worker() {
+    let mut world = World::running("c1 w1 w2");
+    world.goal.reboot = true;
+    world.configured("w2").is_healthy = false;
+    world.configured("w1").pending_reboot = vec!["a sysctl".to_owned()];
+    assert_eq!(world.steps(), "Wait w2, Reboot w1");
+    world.configured("w2").pending_reboot = vec!["a sysctl".to_owned()];
+    assert_eq!(world.steps(), "Reboot w2, Reboot w1 | Wait w2");
+}
+
+#[test]
+fn rejected_certificate_gets_no_advice_to_wait() {
+    let mut world = World::running("c1 w1");
+    world.machine("w1").found = Found::Untrusted {
+        reason: "unknown CA".to_owned(),
+    };
+    let failure = report::fail_if_machines_were_skipped(&world.survey, &world.plan()).unwrap_err();
+    let next = failure.next.unwrap();
+    assert!(next.contains("secrets file") && !next.contains("respond"));
+}
+
+#[test]
+fn endpoint_is_not_moved_and_reset_in_one_run() {
+    let mut world = World::running("c1 c2 c3 w1");
+    world.machine("c1").state = MachineState::Removed;
+    world.configured("w1").removed_endpoint = Some("c1".to_owned());
+    assert_eq!(world.blockers(), [BlockerKind::EndpointRemoved]);
+}
+
+#[test]
+fn reset_shows_its_warnings_and_a_missing_config_does_not_prove_it() {
+    let mut world = World::running("c1 w1");
+    world.machine("w1").state = MachineState::Removed;
+    world.configured("w1").reset_warnings = vec!["a seed is attached".to_owned()];
+    assert_eq!(world.plan().warnings, ["w1: a seed is attached"]);
+    world.machine("w1").found = Found::AwaitingWithBundle;
+    assert_eq!(world.steps(), "");
+    assert_eq!(world.plan().skipped, ["w1"]);
+}
