@@ -126,4 +126,14 @@ mod tests {
             assert!(ours.find_subcommand(name).is_some(), "{name}");
         }
     }
+
+    #[test]
+    fn every_command_is_known_to_use_the_context_or_not() {
+        let without_context = "apply cluster completion context diff gen images import man media recovery-key render validate";
+        for command in crate::args::Cli::command().get_subcommands() {
+            let name = command.get_name();
+            let is_listed = without_context.split(' ').any(|listed| listed == name);
+            assert_ne!(command_contacts_machines(name), is_listed, "{name}");
+        }
+    }
 }

@@ -85,7 +85,7 @@ fn only_data_for_the_visible_tab_is_requested() {
     dashboard.apply_action(NavigationAction::NextTab);
     assert_eq!(dashboard.view, DetailTab::Stages);
     dashboard.apply_action(NavigationAction::PreviousTab);
-    assert_eq!(dashboard.view, DetailTab::Etcd);
+    assert_eq!(dashboard.view, DetailTab::Host);
 }
 
 #[test]
