@@ -194,9 +194,7 @@ impl ConditionKind {
                 "unless machinectl rollout status shows that the rotation is running, retire the old keys with machinectl rotate finish"
             }
             Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
-            Self::PodCrashLoop => {
-                "see machinectl logs UNIT --previous; a config change restarts the pod"
-            }
+            Self::PodCrashLoop => "see machinectl logs UNIT; a config change restarts the pod",
             Self::PortInUse => {
                 "stop the process that uses the port of the machine API; the agent retries automatically"
             }
