@@ -84,7 +84,8 @@ impl Executor<'_> {
             Action::SendExtensions => self.send_extensions(&target?).await,
             Action::Wait => {
                 let generation = machine.configured().map_or(1, |found| found.generation);
-                self.wait_until_healthy(&target?, generation).await
+                let waited = self.wait_until_healthy(&target?, generation).await;
+                waited.map_err(|failure| report::add_bypass_hint(failure, name, self.plan))
             }
             Action::Bootstrap => {
                 let target = target?;

@@ -84,6 +84,8 @@ pub(super) struct ConfiguredMachine {
     pub(super) has_joined: Option<bool>,
     /// Whether the whole config has taken effect and, if that is expected, the node is Ready.
     pub(super) is_healthy: bool,
+    /// The fields of the active config, as additions to an empty config. Empty on a healthy machine.
+    pub(super) suspect_fields: Vec<FieldChange>,
     /// The parts of the active config that the machine could not apply.
     pub(super) not_applied: Vec<String>,
     /// The settings of the active config that wait for a reboot.

@@ -307,10 +307,11 @@ impl<'a> Planner<'a> {
             .collect();
         // Repair unhealthy machines first, and wait for the other unhealthy ones, so that a rerun
         // does not carry a bad setting past the machine on which it failed.
-        machines.sort_by_key(|(machine, found)| {
+        machines.sort_by_cached_key(|(machine, found)| {
             (
-                found.is_healthy,
+                found.is_healthy || self.follows_control_planes(machine),
                 role_rank(machine.role),
+                found.is_healthy,
                 machine.difference().is_none(),
             )
         });

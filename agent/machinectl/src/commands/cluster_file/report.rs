@@ -28,6 +28,27 @@ pub(super) fn differs(survey: &Survey, plan: &Plan) -> bool {
         || configured.any(|machine| !machine.not_applied.is_empty())
 }
 
+/// Extends the failure of a wait for `unhealthy` with the command that leaves that machine out.
+pub(super) fn add_bypass_hint(mut failure: Failure, unhealthy: &str, plan: &Plan) -> Failure {
+    let changes = plan.steps.iter().filter(|step| step.action != Action::Wait);
+    let mut names: Vec<_> = changes
+        .filter_map(|step| step.machine.as_deref())
+        .filter(|name| *name != unhealthy)
+        .collect();
+    names.sort_unstable();
+    names.dedup();
+    if names.is_empty() {
+        return failure;
+    }
+    let hint = crate::command!(
+        "if the pending changes did not break {}, continue without that machine: machinectl apply -n {}",
+        unhealthy,
+        names.join(",")
+    );
+    let steps: Vec<_> = failure.next.take().into_iter().chain([hint]).collect();
+    failure.with_next_step(steps.join("; "))
+}
+
 pub(super) fn fail_if_secrets_are_outdated(plan: &Plan) -> Result<(), Failure> {
     match plan
         .blockers

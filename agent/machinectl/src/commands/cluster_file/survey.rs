@@ -3,7 +3,9 @@
 
 use futures_util::StreamExt;
 use machine_config::KubernetesVersion;
-use machine_config::cluster_file::{MachineEntry, MachineState, stored_kubernetes_version};
+use machine_config::cluster_file::{
+    MachineEntry, MachineState, field_changes, stored_kubernetes_version,
+};
 use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{
@@ -377,6 +379,9 @@ async fn observe(
     }
     if entry.state != MachineState::Present {
         return Ok(machine);
+    }
+    if !machine.is_healthy {
+        machine.suspect_fields = field_changes("", &stored.text);
     }
     machine.removed_endpoint = stored.removed_endpoint(cluster, entry);
     machine.extensions = extensions::observe(cluster, entry, link).await?;

@@ -4,9 +4,33 @@ use std::collections::BTreeSet;
 
 use machine_config::Role;
 
-use super::{Action, Phase, Planner, Step, Survey};
+use super::{Action, Phase, Planner, Step, Survey, SurveyedMachine};
+use crate::commands::cluster_file::observed::ConfigDifference;
+
+/// The config sections that have no effect in a worker's config.
+const CONTROL_PLANE_SECTIONS: [&str; 6] = [
+    "cluster.apiServer",
+    "cluster.controllerManager",
+    "cluster.scheduler",
+    "cluster.etcd",
+    "cluster.extraManifests",
+    "cluster.networkAddon.manifests",
+];
 
 impl Planner<'_> {
+    /// Whether the machine is a worker that has none of the changes for control planes and etcd
+    /// machines. Those changes cannot have broken the worker, and may repair it.
+    pub(super) fn follows_control_planes(&self, machine: &SurveyedMachine) -> bool {
+        machine.role == Role::Worker
+            && !self
+                .survey
+                .machines
+                .iter()
+                .filter(|other| other.role != Role::Worker)
+                .filter_map(SurveyedMachine::difference)
+                .any(|update| may_have_change(machine, update))
+    }
+
     /// Leaves out the changes to workers while a selected worker that has joined is unreachable.
     pub(super) fn hold_workers(&mut self) {
         let survey = self.survey;
@@ -40,13 +64,17 @@ impl Planner<'_> {
     pub(super) fn postpone_needless_waits(&mut self) {
         let (workers, has_changes) = (worker_names(self.survey), self.plan.has_changes());
         let steps = &mut self.plan.steps;
-        let updates_configs = steps
+        let last_update = steps
             .iter()
-            .any(|step| (step.phase, step.action) == (Phase::Configs, Action::UpdateConfig));
+            .rposition(|step| (step.phase, step.action) == (Phase::Configs, Action::UpdateConfig));
         let reboots = steps.iter().filter(|step| step.action == Action::Reboot);
         let rebooted: BTreeSet<_> = reboots.filter_map(|step| step.machine.clone()).collect();
-        for step in steps.iter_mut().filter(|step| step.action == Action::Wait) {
-            if updates_configs || (has_changes && !is_for(step, &workers)) {
+        for (index, step) in steps.iter_mut().enumerate() {
+            let precedes_update = last_update.is_some_and(|last| index < last);
+            if step.action != Action::Wait
+                || precedes_update
+                || (has_changes && !is_for(step, &workers))
+            {
                 continue;
             }
             step.phase = if rebooted.is_empty() || is_for(step, &rebooted) {
@@ -56,6 +84,28 @@ impl Planner<'_> {
             };
         }
     }
+}
+
+/// Whether a part of another machine's update may already be in effect on the worker.
+fn may_have_change(worker: &SurveyedMachine, update: &ConfigDifference) -> bool {
+    let Some(found) = worker.configured() else {
+        return true;
+    };
+    let has_current_secrets = worker.difference().is_none_or(|own| !own.secrets_change);
+    // An update without listed fields may change a redacted value.
+    if has_current_secrets && (update.secrets_change || update.changes.is_empty()) {
+        return true;
+    }
+    update.changes.iter().any(|change| {
+        let own = found
+            .suspect_fields
+            .iter()
+            .find(|field| field.path == change.path);
+        own.and_then(|field| field.new.as_ref()) == change.new.as_ref()
+            && !CONTROL_PLANE_SECTIONS
+                .iter()
+                .any(|section| change.path.starts_with(*section))
+    })
 }
 
 fn worker_names(survey: &Survey) -> BTreeSet<String> {

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use machine_config::RotationScope;
+use machine_config::cluster_file::FieldChange;
 
 use super::*;
 use crate::commands::cluster_file::{confirmation, report};
@@ -114,4 +115,34 @@ fn reset_shows_its_warnings_and_a_missing_config_does_not_prove_it() {
     world.machine("w1").found = Found::AwaitingWithBundle;
     assert_eq!(world.steps(), "");
     assert_eq!(world.plan().skipped, ["w1"]);
+}
+
+#[test]
+fn control_plane_waits_only_for_a_worker_that_may_have_its_change() {
+    let (repairs, waits) = ("UpdateConfig c1 | Wait w1", "Wait w1, UpdateConfig c1");
+    for (path, new, on_worker, expected) in [
+        ("machine.sysctls.a", Some(1), Some(1), waits),
+        ("machine.sysctls.a", None, None, waits),
+        ("machine.sysctls.a", Some(1), None, repairs),
+        ("cluster.apiServer.extraArgs.v", None, None, repairs),
+    ] {
+        let fields = |value: Option<u8>| {
+            vec![FieldChange {
+                path: path.to_owned(),
+                old: None,
+                new: value.map(Into::into),
+            }]
+        };
+        let mut world = World::running("c1 w1");
+        world.configured("w1").is_healthy = false;
+        world.configured("w1").suspect_fields = fields(on_worker);
+        world.configured("c1").config = ConfigState::Differs(ConfigDifference {
+            changes: fields(new),
+            ..ConfigDifference::default()
+        });
+        assert_eq!(world.steps(), expected, "{path}");
+        let timeout = crate::failure::Failure::unreachable("timed out");
+        let failure = report::add_bypass_hint(timeout, "w1", &world.plan());
+        assert!(failure.next.unwrap().ends_with("apply -n c1"));
+    }
 }
