@@ -42,7 +42,14 @@ impl Planner<'_> {
         }) else {
             return;
         };
-        let (workers, count) = (worker_names(survey), self.plan.steps.len());
+        let (mut workers, count) = (worker_names(survey), self.plan.steps.len());
+        // A change to an unhealthy worker may be the correction.
+        workers.retain(|name| {
+            survey
+                .machine(name)
+                .and_then(SurveyedMachine::configured)
+                .is_none_or(|found| found.is_healthy)
+        });
         self.plan.steps.retain(|step| {
             let is_change = matches!(
                 step.action,
@@ -52,8 +59,16 @@ impl Planner<'_> {
         });
         if self.plan.steps.len() < count {
             self.plan.holds_workers = true;
+            // The rollout would reboot the workers without their configs and extensions.
+            if self.plan.rollout.take().is_some() {
+                let held = Phase::Rollout..=Phase::EnrolAfterRollout;
+                self.plan.steps.retain(|step| !held.contains(&step.phase));
+                self.plan
+                    .warnings
+                    .push("the rollout is not started until the workers can be updated".to_owned());
+            }
             self.plan.warnings.push(format!(
-                "workers are not updated while the state of {} is unknown, because the same change may have broken that machine; repair it, set state: gone, or select the other machines with -n",
+                "healthy workers are not updated while the state of {} is unknown, because the same change may have broken that machine; repair it, set state: gone, or select the other machines with -n",
                 lost.name
             ));
         }

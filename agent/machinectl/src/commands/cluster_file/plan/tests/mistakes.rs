@@ -146,3 +146,16 @@ fn control_plane_waits_only_for_a_worker_that_may_have_its_change() {
         assert!(failure.next.unwrap().ends_with("apply -n c1"));
     }
 }
+
+#[test]
+fn held_workers_hold_the_rollout_but_not_a_correction() {
+    let mut world = World::running("c1 w1 w2 w3");
+    world.goal.release = "1.1.0".parse().ok();
+    world.power_off("w1");
+    assert_eq!(world.steps(), "StartRollout all");
+    world.change("w2 w3");
+    world.configured("c1").held_version = Some("v1.36".to_owned());
+    world.configured("w3").is_healthy = false;
+    assert_eq!(world.steps(), "UpdateConfig w3");
+    assert_eq!(world.plan().rollout, None);
+}
