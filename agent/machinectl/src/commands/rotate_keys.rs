@@ -56,6 +56,15 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
     } else if last_pass == RotationPass::Issue && !may_issue(&cluster, &holders, &local).await? {
         goals.insert(RotationScope::Kubernetes, RotationPass::Trust);
     }
+    let coverage = if args.now && !is_new {
+        decisions::check_leaked_keys_are_replaced(only, &scopes, local.secrets_file_has_new_keys())
+    } else {
+        Ok(())
+    };
+    // A dry run, or a run that is interrupted, never returns this failure.
+    if let Err(failure) = &coverage {
+        crate::tell!("warning: {failure}");
+    }
     if args.dry_run {
         let planned = cluster.preflight(&goals, args, is_new).await?;
         return files::print_to_stdout(&display::format_dry_run(&planned, &[]));
@@ -66,13 +75,13 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
     local.print_fingerprints();
     if args.now {
         let outcome = Box::pin(start_and_finish(cluster, &holders, &local, args)).await;
-        if !is_new {
+        if !is_new && coverage.is_ok() {
             crate::tell!(
                 "warning: this run generated no keys: it continued the rotation to the keys in {}. If that file may have leaked too, a second rotation is needed: run this command again when the rollout is done",
                 local.next_path.display()
             );
         }
-        return outcome;
+        return outcome.and(coverage);
     }
     if last_pass == RotationPass::Trust {
         print_steps_after_trust(&local)?;

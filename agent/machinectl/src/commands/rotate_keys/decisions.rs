@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use machine_config::RotationScope;
 use machine_plan::key_rotation::RotationPass;
 
 use crate::args::RotationStopArg;
@@ -38,6 +39,26 @@ pub(super) fn choose_keys(saved: SavedKeys, now: bool, path: &Path) -> Result<Ke
         .with_next_step("run machinectl rotate finish with --wait, then run this command again")),
         _ => Ok(KeySource::Saved),
     }
+}
+
+/// Fails if `--now` does not replace every requested key of the secrets file by continuing the
+/// rotation of the scopes in `continued`.
+pub(super) fn check_leaked_keys_are_replaced(
+    only: Option<RotationScope>,
+    continued: &[RotationScope],
+    in_secrets_file: bool,
+) -> Result<(), Failure> {
+    let kept: Vec<_> = RotationScope::ALL
+        .into_iter()
+        .filter(|scope| only.is_none_or(|only| only == *scope))
+        .filter(|scope| in_secrets_file || !continued.contains(scope))
+        .map(|scope| scope.as_str())
+        .collect();
+    if kept.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("this run only continues an earlier rotation: the secrets file's keys for {} stay in force", kept.join(" and ")))
+.with_next_step("when machinectl rollout status reports that rotation as done, run this command again to replace these keys"))
 }
 
 /// Returns the pass after which `rotate start` stops.
@@ -124,5 +145,15 @@ mod tests {
         assert!(check_stale_tokens(0, &pods, Issue, false).is_ok());
         assert!(check_stale_tokens(3, &pods, Issue, true).is_ok());
         assert!(check_stale_tokens(3, &pods, Forget, false).is_ok());
+    }
+
+    #[test]
+    fn continued_rotation_succeeds_only_if_it_replaces_all_requested_keys() {
+        let (one, all) = (RotationScope::MachineApi, RotationScope::ALL);
+        assert!(check_leaked_keys_are_replaced(None, &all, false).is_ok());
+        assert!(check_leaked_keys_are_replaced(Some(one), &[one], false).is_ok());
+        assert!(check_leaked_keys_are_replaced(None, &all, true).is_err());
+        let failure = check_leaked_keys_are_replaced(None, &[one], false).unwrap_err();
+        assert!(failure.message.contains("kubernetes"), "{failure}");
     }
 }
