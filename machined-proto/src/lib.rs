@@ -35,3 +35,7 @@ pub const TRUSTED_KUBERNETES_CAS_KEY: &str = "machined-trusted-kubernetes-cas";
 /// The gRPC metadata key that makes a dry run of `StartKeyRotation` also check for pods that a
 /// kubelet restart would fail. The value is ignored.
 pub const CHECK_POD_PLACEMENT_KEY: &str = "machined-check-pod-placement";
+
+/// The gRPC metadata key that limits `old_pods` of `GetKeyRotationImpact` to the DaemonSet pods that
+/// can copy their token to the host. An agent that supports the key repeats it in the response.
+pub const HOST_TOKEN_PODS_KEY: &str = "machined-host-token-pods";

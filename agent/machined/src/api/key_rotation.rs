@@ -12,8 +12,8 @@ use machine_plan::key_rotation::{
     KeyRotationError, KeyRotationState, RotationApproval, RotationPass, keys_in_use_digest,
 };
 use machine_plan::rollout::{RolloutRequest, TargetMinorVersions};
-use machined_proto::v1;
 use machined_proto::v1::key_rotation_service_server::KeyRotationService;
+use machined_proto::{HOST_TOKEN_PODS_KEY, v1};
 use tonic::{Request, Response, Status};
 
 use super::audit::AuditRecord;
@@ -210,6 +210,7 @@ impl KeyRotationService for KeyRotationApi {
         &self,
         request: Request<v1::GetKeyRotationImpactRequest>,
     ) -> RpcResult<v1::GetKeyRotationImpactResponse> {
+        let pod_filter = request.metadata().get(HOST_TOKEN_PODS_KEY).cloned();
         let request = request.into_inner();
         let (_, client) = self.0.rollouts.control_plane_client()?;
         let state = self.0.ledger.key_rotation();
@@ -223,17 +224,26 @@ impl KeyRotationService for KeyRotationApi {
                     .await?,
                 stale_token_requests: retired_keys::count_stale_token_requests(&client).await?,
                 old_pods: if request.list_pods {
-                    retired_keys::list_pods_started_before(&client, trusted_since).await?
+                    retired_keys::list_pods_started_before(
+                        &client,
+                        trusted_since,
+                        pod_filter.is_some(),
+                    )
+                    .await?
                 } else {
                     Vec::new()
                 },
             })
         };
-        impact.await.map(Response::new).map_err(|error| {
+        let mut response = impact.await.map(Response::new).map_err(|error| {
             Status::unavailable(format!(
                 "cannot list the workloads that depend on the old keys: {error}"
             ))
-        })
+        })?;
+        if let Some(value) = pod_filter {
+            response.metadata_mut().insert(HOST_TOKEN_PODS_KEY, value);
+        }
+        Ok(response)
     }
 }
 

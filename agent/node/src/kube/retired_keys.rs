@@ -60,22 +60,35 @@ struct Page<T> {
 
 #[derive(Deserialize)]
 struct Listed<T> {
-    metadata: ListedName,
+    metadata: ListedMetadata,
     #[serde(flatten)]
     fields: T,
 }
 
 #[derive(Deserialize)]
-struct ListedName {
+struct ListedMetadata {
     namespace: String,
     name: String,
+    #[serde(default, rename = "ownerReferences")]
+    owners: Value,
 }
 
 /// Returns `NAMESPACE/NAME` of the objects in a collection for which `is_affected` returns `true`.
 pub(super) async fn list_affected<T: DeserializeOwned>(
     client: &KubeClient,
-    (resource, field_selector): (&str, &str),
+    collection: (&str, &str),
     is_affected: impl Fn(&T) -> bool,
+) -> Result<Vec<String>, KubeError> {
+    list_matching(client, collection, move |item: &Listed<T>| {
+        is_affected(&item.fields)
+    })
+    .await
+}
+
+async fn list_matching<T: DeserializeOwned>(
+    client: &KubeClient,
+    (resource, field_selector): (&str, &str),
+    is_affected: impl Fn(&Listed<T>) -> bool,
 ) -> Result<Vec<String>, KubeError> {
     let (mut names, mut next) = (Vec::new(), String::new());
     loop {
@@ -87,7 +100,7 @@ pub(super) async fn list_affected<T: DeserializeOwned>(
         let items = page.items.into_iter().flatten();
         names.extend(
             items
-                .filter(|item| is_affected(&item.fields))
+                .filter(&is_affected)
                 .map(|item| format!("{}/{}", item.metadata.namespace, item.metadata.name)),
         );
         (page.metadata["continue"].as_str().unwrap_or_default()).clone_into(&mut next);
@@ -130,28 +143,52 @@ fn signing_key_fingerprint(encoded: &Secret) -> Option<String> {
 }
 
 /// Lists the running pods that started before `time`, in Unix seconds. Static pods are left out,
-/// because the agent restarts them.
+/// because the agent restarts them. `only_host_tokens` selects the third-party DaemonSet pods that
+/// can copy their token to the host.
 pub async fn list_pods_started_before(
     client: &KubeClient,
     time: i64,
+    only_host_tokens: bool,
 ) -> Result<Vec<String>, KubeError> {
     #[derive(Deserialize)]
     struct RunningPod {
         spec: Value,
         status: Value,
     }
-    list_affected(
+    list_matching(
         client,
         ("pods", "status.phase=Running"),
-        |pod: &RunningPod| {
+        |item: &Listed<RunningPod>| {
+            let pod = &item.fields;
             let started = pod.status["startTime"].as_str();
             let started = started.and_then(|text| text.parse::<jiff::Timestamp>().ok());
             // Only a static pod has no service account.
             pod.spec["serviceAccountName"].is_string()
                 && started.is_none_or(|started| started.as_second() < time)
+                && (!only_host_tokens || can_copy_token_to_host(&item.metadata, &pod.spec))
         },
     )
     .await
+}
+
+fn can_copy_token_to_host(metadata: &ListedMetadata, spec: &Value) -> bool {
+    let is_third_party_daemon = entries(&metadata.owners).any(|owner| {
+        let is_built_in = metadata.namespace == "kube-system" && owner["name"] == "kube-proxy";
+        owner["kind"] == "DaemonSet" && !is_built_in
+    });
+    let is_host_path = |name: &Value| {
+        entries(&spec["volumes"])
+            .any(|volume| volume["name"] == *name && volume["hostPath"].is_object())
+    };
+    is_third_party_daemon
+        && entries(&spec["containers"])
+            .chain(entries(&spec["initContainers"]))
+            .flat_map(|container| entries(&container["volumeMounts"]))
+            .any(|mount| mount["readOnly"].as_bool() != Some(true) && is_host_path(&mount["name"]))
+}
+
+fn entries(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 /// Returns how many requests the API server has received, since it started, with a token that the
@@ -165,4 +202,30 @@ pub async fn count_stale_token_requests(client: &KubeClient) -> Result<u64, Kube
         format!("{:.0}", value.parse::<f64>().ok()?).parse().ok()
     };
     Ok(metrics.lines().find_map(value).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_third_party_daemons_with_a_writable_host_path_can_copy_tokens() {
+        for (kind, name, read_only, expected) in [
+            ("DaemonSet", "multus", false, true),
+            ("DaemonSet", "exporter", true, false),
+            ("DaemonSet", "kube-proxy", false, false),
+            ("ReplicaSet", "coredns", false, false),
+        ] {
+            let metadata = ListedMetadata {
+                namespace: "kube-system".to_owned(),
+                name: name.to_owned(),
+                owners: json!([{"kind": kind, "name": name}]),
+            };
+            let spec = json!({
+                "volumes": [{"name": "cni", "hostPath": {"path": "/etc/cni"}}],
+                "initContainers": [{"volumeMounts": [{"name": "cni", "readOnly": read_only}]}],
+            });
+            assert_eq!(can_copy_token_to_host(&metadata, &spec), expected, "{name}");
+        }
+    }
 }

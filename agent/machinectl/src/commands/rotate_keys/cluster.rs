@@ -6,7 +6,7 @@ use std::time::Duration;
 use machine_config::{Role, RotationScope, SigningKeyKind, SigningKeys};
 use machine_pki::{inspect_certificate, is_issued_by, join_pem};
 use machine_plan::key_rotation::RotationPass;
-use machined_proto::{CHECK_POD_PLACEMENT_KEY, v1};
+use machined_proto::{CHECK_POD_PLACEMENT_KEY, HOST_TOKEN_PODS_KEY, v1};
 use tonic::metadata::MetadataValue;
 
 use super::local_files::RotationFiles;
@@ -339,6 +339,37 @@ impl RotatingCluster {
             }
         }
         Ok(all)
+    }
+
+    /// Lists the DaemonSet pods from before the current pass that can copy their token to the host.
+    pub async fn host_token_pods(&self, holders: &[KeyHolder]) -> Result<Vec<String>, Failure> {
+        let mut pods = Vec::new();
+        for holder in holders
+            .iter()
+            .filter(|holder| holder.role.is_control_plane())
+        {
+            let link = self.connect(&holder.target).await?;
+            let mut client = link.key_rotation_client();
+            let mut request = tonic::Request::new(v1::GetKeyRotationImpactRequest {
+                list_pods: true,
+                ..Default::default()
+            });
+            request
+                .metadata_mut()
+                .insert(HOST_TOKEN_PODS_KEY, MetadataValue::from_static("true"));
+            let call = async {
+                let response = client.get_key_rotation_impact(request).await;
+                response.map_err(|status| link.grpc_status_to_failure("rotate", &status))
+            };
+            let response = link.with_call_timeout("rotate", Box::pin(call)).await?;
+            // An older agent ignores the key, and lists all pods.
+            if response.metadata().contains_key(HOST_TOKEN_PODS_KEY) {
+                pods.extend(response.into_inner().old_pods);
+            }
+        }
+        pods.sort();
+        pods.dedup();
+        Ok(pods)
     }
 }
 

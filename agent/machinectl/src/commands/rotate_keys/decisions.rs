@@ -88,6 +88,15 @@ pub(super) fn check_stale_tokens(
     .with_next_step("restart the pods that keep their first token, network DaemonSets such as Multus first; the count does not fall afterwards, so then add --accept-stale-tokens"))
 }
 
+/// Refuses to retire the service account key while `pods` may have left an old token on a host.
+pub(super) fn check_host_tokens(pods: &[String]) -> Result<(), Failure> {
+    if pods.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!("cannot finish the rotation: these DaemonSet pods started before the issue pass, and may have copied an old token to a writable hostPath:\n  {}", pods.join("\n  ")))
+.with_next_step("restart each DaemonSet with kubectl -n NAMESPACE rollout restart daemonset NAME, or add --accept-stale-tokens"))
+}
+
 pub(super) fn describe_old_pods(pods: &[String]) -> String {
     if pods.is_empty() {
         return "no running pod started before the issue pass".to_owned();
@@ -145,6 +154,13 @@ mod tests {
         assert!(check_stale_tokens(0, &pods, Issue, false).is_ok());
         assert!(check_stale_tokens(3, &pods, Issue, true).is_ok());
         assert!(check_stale_tokens(3, &pods, Forget, false).is_ok());
+        assert!(
+            check_host_tokens(&pods)
+                .unwrap_err()
+                .message
+                .contains(&pods[0])
+        );
+        assert!(check_host_tokens(&[]).is_ok());
     }
 
     #[test]

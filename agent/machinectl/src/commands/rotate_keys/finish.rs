@@ -108,8 +108,11 @@ pub(super) async fn report_what_breaks(
             )));
         }
         let (pods, is_accepted) = (impact.old_pods, args.now || args.accept_stale_tokens);
-        decisions::check_stale_tokens(impact.stale_token_requests, &pods, pass, is_accepted)?;
         // A CNI plugin uses its token only when a pod starts, so a count of zero proves nothing.
+        if pass == RotationPass::Issue && !is_accepted {
+            decisions::check_host_tokens(&Box::pin(cluster.host_token_pods(holders)).await?)?;
+        }
+        decisions::check_stale_tokens(impact.stale_token_requests, &pods, pass, is_accepted)?;
         if pass == RotationPass::Issue && !pods.is_empty() {
             crate::tell!("note: {}", decisions::describe_old_pods(&pods));
         }
