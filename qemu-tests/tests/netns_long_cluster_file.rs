@@ -134,6 +134,11 @@ fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyho
         ensure!(column(&repo.diff()?, "secretsChange") == json!([true, true, true, true]));
         repo.expect("apply --yes", 0, 600)?;
     }
+    // The runs without a revision have kept the stored revision.
+    contains(
+        &cluster.machinectl(&["config", "get", "-n", "cp1"], 60)?,
+        "2026-02-01T00:00:00Z",
+    )?;
     let stored = read_on(
         &mut cluster,
         "w1",

@@ -136,9 +136,12 @@ impl ManagedCluster {
             session: Session::from_context(context, session::timeouts_from_args(common)),
             selected: (!selected.is_empty()).then_some(selected),
             old_addresses,
-            revision: args
-                .revision_time
-                .or_else(|| revision::commit_time(&source.file)),
+            revision: revision::resolve(
+                args.revision_time,
+                &source.file,
+                jiff::Timestamp::now(),
+                &mut warnings,
+            ),
             extensions: extensions::open_files(&file)?,
             warnings,
             file,

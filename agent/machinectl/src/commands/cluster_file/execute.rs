@@ -140,11 +140,15 @@ impl Executor<'_> {
         let held = machine
             .configured()
             .and_then(|found| found.held_version.as_deref());
-        let stream = self.cluster.file.with_secrets(&self.cluster.config_for(
-            entry,
-            held,
-            self.cluster.revision,
-        )?)?;
+        let stream = self.cluster.file.with_secrets(
+            &self.cluster.config_for(
+                entry,
+                held,
+                self.cluster
+                    .revision
+                    .or_else(|| machine.configured()?.revision),
+            )?,
+        )?;
         let compared = machine.difference().ok_or_else(|| {
             Failure::failed(format!("{}: the config has not been compared", entry.name))
         })?;

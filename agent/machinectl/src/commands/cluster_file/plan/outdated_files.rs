@@ -1,14 +1,24 @@
 //! Blocks a cluster file or a secrets file that would undo a later change.
 
-use super::{Blocker, BlockerKind, MachineState, Planner, Survey};
+use super::{Action, Blocker, BlockerKind, Planner, Survey};
 
 impl Planner<'_> {
-    /// Only the machines that would change count, so an old revision that undoes nothing passes.
+    /// A config update is compared with its own machine. A reset or an enrolment is compared with all
+    /// machines, because the commit that it would undo may have left that machine's config unchanged.
     pub(super) fn check_revision(&mut self) {
-        let changed = self.selected().into_iter().filter(|machine| {
-            machine.difference().is_some() || machine.state == MachineState::Removed
-        });
-        let revisions = changed
+        let survey = self.survey;
+        let compares_all = self
+            .plan
+            .steps
+            .iter()
+            .any(|step| matches!(step.action, Action::Reset | Action::Enrol));
+        let mut compared = self.selected();
+        compared.retain(|machine| machine.difference().is_some());
+        if compares_all {
+            compared = survey.machines.iter().collect();
+        }
+        let revisions = compared
+            .into_iter()
             .filter_map(|machine| Some((machine.configured()?.revision?, machine.name.as_str())));
         let Some((newest, name)) = revisions.max() else {
             return;

@@ -159,3 +159,16 @@ fn held_workers_hold_the_rollout_but_not_a_correction() {
     assert_eq!(world.steps(), "UpdateConfig w3");
     assert_eq!(world.plan().rollout, None);
 }
+
+#[test]
+fn resets_and_enrolments_are_compared_with_the_revisions_of_all_machines() {
+    let mut world = World::running("c1 w1");
+    world.configured("c1").revision = Timestamp::from_second(2).ok();
+    world.goal.revision = Timestamp::from_second(1).ok();
+    world.machine("w1").state = MachineState::Removed;
+    world.add("w2");
+    for name in ["w1", "w2"] {
+        world.goal.selected = Some(names(name));
+        assert_eq!(world.blockers(), [BlockerKind::OlderRevision]);
+    }
+}
