@@ -218,3 +218,18 @@ fn sops_files_are_decrypted_to_their_own_format() {
         );
     }
 }
+
+#[test]
+fn only_sops_ciphertext_in_a_manifest_is_an_error() {
+    let repo = Repository::new(INCLUDES);
+    let object = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: b}";
+    for (value, code) in [
+        ("-----BEGIN PGP MESSAGE-----", 0),
+        ("-----BEGIN AGE ENCRYPTED FILE-----", 0),
+        ("$ANSIBLE_VAULT;1.1", 0),
+        ("ENC[AES256_GCM,data:a]", 3),
+    ] {
+        repo.write("object.yaml", format!("{object}\ndata:\n  a: '{value}'\n"));
+        repo.assert_reports(code, "ciphertext");
+    }
+}

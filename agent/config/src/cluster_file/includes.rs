@@ -304,6 +304,11 @@ impl<'a> PatchCollector<'a> {
             if let Some((value, is_encrypted)) =
                 self.read_value(name, place, &path, manifests::normalize)
             {
+                if let Some(warning) =
+                    manifests::ciphertext_warning(name, value.text().unwrap_or_default())
+                {
+                    self.fields.warn(place, &warning);
+                }
                 self.fields.sources.manifests.push((place, name.to_owned()));
                 values.push(value);
                 encrypted |= is_encrypted;

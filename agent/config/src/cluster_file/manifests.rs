@@ -3,7 +3,7 @@
 use super::render::write;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
-use crate::unusable_content::ciphertext_error;
+use crate::unusable_content::{SOPS_VALUE_PREFIX, ciphertext_error};
 use crate::yaml::{self, YamlNode};
 
 /// Expands the aliases and lists in the manifest file `name`. A manifest that has neither keeps
@@ -21,7 +21,9 @@ pub(super) fn normalize(name: &str, text: String) -> Result<String, ValueError> 
     let (mut objects, mut errors) = (Vec::new(), Vec::new());
     for document in &documents {
         document.visit_texts(&DocumentPath::root(), &mut |_, _, value| {
-            errors.extend(ciphertext_error(name, value));
+            if value.trim_start().starts_with(SOPS_VALUE_PREFIX) {
+                errors.extend(ciphertext_error(name, value));
+            }
         });
         collect_objects(document, &mut objects);
     }
@@ -42,6 +44,17 @@ pub(super) fn normalize(name: &str, text: String) -> Result<String, ValueError> 
     }
     let texts: Vec<_> = objects.into_iter().map(write).collect();
     Ok(texts.join("---\n"))
+}
+
+/// Returns a warning if a value is ciphertext, which a workload may be meant to decrypt.
+pub(super) fn ciphertext_warning(name: &str, text: &str) -> Option<String> {
+    let mut errors = Vec::new();
+    for document in &yaml::parse_expanding_aliases(text, &mut Vec::new()) {
+        document.visit_texts(&DocumentPath::root(), &mut |_, _, value| {
+            errors.extend(ciphertext_error(name, value));
+        });
+    }
+    errors.pop().map(|error| error.message)
 }
 
 pub(super) const MANIFEST_HINT: &str =
