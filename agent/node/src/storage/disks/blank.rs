@@ -16,6 +16,9 @@ const SAMPLE_COUNT: u64 = 64;
 /// Samples stay this far from both ends, where an empty partition table may be.
 const TABLE_BYTES: u64 = 1 << 20;
 
+/// The start of a GPT header after `wipefs`: no magic, revision 1.0 and a size of 92 bytes.
+const WIPED_GPT_HEADER: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 92, 0, 0, 0];
+
 /// The parts of a disk that must be zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ZeroCheck {
@@ -68,16 +71,38 @@ fn is_blank(device: &Path, check: ZeroCheck) -> io::Result<bool> {
     Ok(true)
 }
 
+/// Erased flash memory may read as 0xFF instead of zeros.
 fn has_data(bytes: &[u8]) -> bool {
-    bytes.iter().any(|byte| *byte != 0)
+    bytes
+        .chunks(512)
+        .any(|sector| !is_filled(sector, 0) && !is_filled(sector, 0xff))
 }
 
-/// Whether one end of a disk has an MBR or a GPT header.
+fn is_filled(bytes: &[u8], value: u8) -> bool {
+    bytes.iter().all(|byte| *byte == value)
+}
+
+/// Whether one end of a disk has an MBR or a GPT header, with or without its magic.
 fn has_partition_table(edge: &[u8]) -> bool {
     matches!(edge.get(510..512), Some([0x55, 0xaa]))
+        || has_wiped_mbr(edge)
         || edge
             .chunks(512)
-            .any(|sector| sector.starts_with(b"EFI PART"))
+            .any(|sector| sector.starts_with(b"EFI PART") || sector.starts_with(WIPED_GPT_HEADER))
+}
+
+fn has_wiped_mbr(edge: &[u8]) -> bool {
+    let Some([entries @ .., 0, 0]) = edge.get(446..512) else {
+        return false;
+    };
+    if is_filled(entries, 0) {
+        // A table without partitions has only a disk ID, at offset 440.
+        return !has_data(&edge[..440]) && !has_data(&edge[512..]);
+    }
+    entries.chunks(16).all(|entry| {
+        let (status, kind, sectors) = (entry[0], entry[4], &entry[12..]);
+        is_filled(entry, 0) || (matches!(status, 0 | 0x80) && kind != 0 && !is_filled(sectors, 0))
+    })
 }
 
 #[cfg(test)]
@@ -89,7 +114,13 @@ mod tests {
     #[test]
     fn disk_is_blank_only_with_zeros_or_a_partition_table() {
         const SIZE: u64 = 128 << 20;
-        let cases: [(u64, &[u8], [bool; 2]); 7] = [
+        let cases: [(u64, &[u8], [bool; 2]); 13] = [
+            (0, &[0xff; 4096], [true, true]),
+            (TABLE_BYTES, &[0xff; 4096], [true, true]),
+            (SIZE - 512, WIPED_GPT_HEADER, [true, true]),
+            (440, b"disk", [true, true]),
+            (450, &[0x83, 0, 0, 0, 0, 8, 0, 0, 0, 8], [true, true]),
+            (446, b"data", [false, false]),
             (0, b"", [true, true]),
             (510, b"\x55\xaa", [true, true]),
             (SIZE - 512, b"EFI PART", [true, true]),
