@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use machine_config::cluster_file::{self, FieldChange, MachineEntry, MachineState, RenderedConfig};
 use machine_pki::Secret;
 use machined_proto::v1::{
-    ApplyConfigRequest, ApplyMode, Generation, GetConfigRequest, ListGenerationsRequest,
+    ApplyConfigRequest, ApplyMode, Disk, Generation, GetConfigRequest, GetHostDisksRequest,
+    ListGenerationsRequest,
 };
 
 use super::observed::{ConfigDifference, ConfigState};
@@ -160,6 +161,11 @@ pub(super) async fn compare_config(
         cluster_file::parse_redacted_config(&stored.text),
         &config.config,
     );
+    let disks = if erased_disks::by_volumes(old.as_ref(), new, &[]).is_empty() {
+        Vec::new()
+    } else {
+        Box::pin(host_disks(link)).await
+    };
     Ok(ConfigState::Differs(ConfigDifference {
         newest_generation: newest.map_or(0, |newest| newest.number),
         changes,
@@ -168,12 +174,20 @@ pub(super) async fn compare_config(
         restarts: old
             .as_ref()
             .and_then(|old| restarts::predict(old, new, &cluster.file.secrets, entry.cluster_ip())),
-        erases: erased_disks::by_volumes(old.as_ref(), new, &[]),
+        erases: erased_disks::by_volumes(old.as_ref(), new, &disks),
         needs_reboot: needs_reboot
             .map(|text| cluster.file.definition.scrub(text))
             .collect(),
         drift: describe_drift(&stored.generations, unconfirmed),
     }))
+}
+
+/// Returns no disks if the call fails, as on an older agent. The plan then shows the selector.
+async fn host_disks(link: &ApiConnection) -> Vec<Disk> {
+    let mut client = link.host_client();
+    let call = client.get_host_disks(GetHostDisksRequest {});
+    let response = link.await_response("host disks", call).await;
+    erased_disks::from_host(&response.unwrap_or_default())
 }
 
 fn changed_fields(stored: &str, config: &RenderedConfig) -> Result<Vec<FieldChange>, Failure> {

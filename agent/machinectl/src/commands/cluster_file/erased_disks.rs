@@ -59,6 +59,42 @@ pub(super) fn by_volumes(
         .collect()
 }
 
+/// Converts a running machine's disks. Only their mounts are known, so no disk counts as empty.
+pub(super) fn from_host(host: &v1::GetHostDisksResponse) -> Vec<v1::Disk> {
+    let convert = |disk: &v1::HostDisk| {
+        let mount = host
+            .mounts
+            .iter()
+            .find(|mount| is_on_disk(&mount.device, &disk.device));
+        v1::Disk {
+            device: disk.device.clone(),
+            model: disk.model.clone(),
+            serial: disk.serial.clone(),
+            wwn: disk.wwn.clone(),
+            bytes: disk.bytes,
+            holds: match mount {
+                Some(mount) => format!("{} mounted at {}", mount.file_system, mount.path),
+                None => "unknown contents".to_owned(),
+            },
+            free: false,
+        }
+    };
+    host.disks.iter().map(convert).collect()
+}
+
+/// Whether `device` is the disk or one of its partitions, such as `sda1` or `nvme0n1p1`.
+fn is_on_disk(device: &str, disk: &str) -> bool {
+    let separator = if disk.ends_with(|last: char| last.is_ascii_digit()) {
+        "p"
+    } else {
+        ""
+    };
+    let number = device
+        .strip_prefix(disk)
+        .and_then(|rest| rest.strip_prefix(separator));
+    device == disk || number.is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
 /// Describes a reset, given the data that its dry run reports as lost.
 pub(super) fn by_reset(lost: &[String]) -> ErasedDisk {
     ErasedDisk {
@@ -159,5 +195,30 @@ mod tests {
             assert!(erased.disk.starts_with(disk), "{erased:?}");
             assert_eq!(erased.contents, contents);
         }
+    }
+
+    #[test]
+    fn disk_of_a_running_machine_is_named_with_its_mount() {
+        let host = v1::GetHostDisksResponse {
+            disks: vec![v1::HostDisk {
+                device: "/dev/sdb".to_owned(),
+                serial: "S1".to_owned(),
+                ..Default::default()
+            }],
+            mounts: vec![v1::HostMount {
+                device: "/dev/sdb1".to_owned(),
+                path: "/var/mnt/old".to_owned(),
+                ..Default::default()
+            }],
+            warnings: Vec::new(),
+        };
+        let selector = DiskSelector {
+            serial: Some("S1".to_owned()),
+            ..DiskSelector::default()
+        };
+        let erased = select("volume", &selector, true, &from_host(&host));
+        assert!(erased.disk.starts_with("/dev/sdb"), "{erased:?}");
+        assert!(erased.contents.ends_with("/var/mnt/old"), "{erased:?}");
+        assert!(!is_on_disk("/dev/nvme0n11", "/dev/nvme0n1"));
     }
 }
