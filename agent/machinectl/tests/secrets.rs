@@ -117,3 +117,16 @@ fn holder_of_an_enrolment_bundle_receives_no_new_keys() {
     let shown = run(home, &line, 3);
     assert!(shown.contains("that address has no config"), "{shown}");
 }
+
+#[test]
+fn unchecked_encryption_to_standard_output_gives_a_warning() {
+    let home = tempfile::tempdir().unwrap();
+    run(home.path(), GEN_CONFIG, 0);
+    let recipient = age::pq::Identity::generate().to_public().to_string();
+    let line = format!("rotate encryption-key demo --secrets - --recipient {recipient}");
+    let secrets = std::fs::File::open(home.path().join("demo/secrets.yaml")).unwrap();
+    let mut command = common::at_home(home.path());
+    command.args(line.split(' ')).stdin(secrets);
+    let (code, _, err) = common::run_and_capture(&mut command);
+    assert!(code == 0 && err.contains("warning: cannot check"), "{err}");
+}

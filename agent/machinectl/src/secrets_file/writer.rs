@@ -33,13 +33,19 @@ impl SecretsWrite {
         keys: &SecretsKeyArgs,
     ) -> Result<Self, Failure> {
         let write = Self::new(path, model.encode_like(text, keys)?)?;
-        if !write.is_stdout() && !keys.recipients.is_empty() && keys.identity_file().is_none() {
+        if keys.recipients.is_empty() || keys.identity_file().is_some() {
+            return Ok(write);
+        }
+        if !write.is_stdout() {
             return Err(Failure::usage(format!(
                 "cannot check that you can decrypt {}: no age private key was given",
                 path.display()
             ))
             .with_next_step("pass --identity FILE with the private key of one --recipient"));
         }
+        crate::tell!(
+            "warning: cannot check that you can decrypt the output, because --identity is missing; keep the old secrets until you have decrypted the new secrets"
+        );
         Ok(write)
     }
 
