@@ -160,10 +160,47 @@ impl Planner<'_> {
         }
     }
 
+    /// Blocks enrolments if a control plane fails authentication and no control plane passes it, as
+    /// with secrets from before a rotation. Returns whether enrolments are blocked.
+    fn block_enrolments_with_rejected_secrets(&mut self) -> bool {
+        let survey = self.survey;
+        let mut control_planes = survey
+            .machines
+            .iter()
+            .filter(|machine| machine.role.is_control_plane());
+        let enrols = self
+            .plan
+            .steps
+            .iter()
+            .any(|step| step.action == Action::Enrol);
+        if !enrols
+            || control_planes
+                .clone()
+                .any(|machine| machine.configured().is_some())
+        {
+            return false;
+        }
+        let Some(machine) = control_planes.find(|machine| {
+            machine.is_present() && matches!(machine.found, Found::Untrusted { .. })
+        }) else {
+            return false;
+        };
+        let name = machine.name.as_str();
+        let message = format!(
+            "cannot enrol machines: authentication with {name} failed, and no control plane accepts the secrets file"
+        );
+        let next = "use the newest secrets file, and check the control plane's address; if that machine no longer exists, set state: gone";
+        self.block(BlockerKind::Untrusted, Some(name), message, next);
+        true
+    }
+
     /// Refuses to enrol a machine under a name that the cluster already has, or may have. Otherwise
     /// a leaked enrolment bundle and the address would be enough to get that machine's secrets.
     /// The steps must be sorted.
     pub(super) fn check_names(&mut self) {
+        if self.block_enrolments_with_rejected_secrets() {
+            return;
+        }
         let (survey, steps) = (self.survey, self.plan.steps.clone());
         let first_phase = steps.first().map(|step| step.phase);
         for step in steps.iter().filter(|step| step.action == Action::Enrol) {

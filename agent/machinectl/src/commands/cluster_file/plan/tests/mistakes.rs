@@ -172,3 +172,19 @@ fn resets_and_enrolments_are_compared_with_the_revisions_of_all_machines() {
         assert_eq!(world.blockers(), [BlockerKind::OlderRevision]);
     }
 }
+
+#[test]
+fn secrets_that_no_control_plane_accepts_enrol_nothing() {
+    let mut world = World::new("c1 c2 w3");
+    world.goal.selected = Some(names("w3"));
+    world.machine("c1").found = Found::AwaitingWithCode;
+    assert_eq!(world.steps(), "Enrol w3");
+    world.machine("c1").found = Found::Untrusted {
+        reason: "unknown CA".to_owned(),
+    };
+    assert_eq!(world.blockers(), [BlockerKind::Untrusted]);
+    world.goal.replace = names("w3");
+    assert_eq!(world.blockers(), [BlockerKind::Untrusted]);
+    world.enrol("c2");
+    assert_eq!(world.steps(), "Enrol w3");
+}
