@@ -191,14 +191,21 @@ impl SecretsFile {
     }
 }
 
+/// Returns the shell command that encrypts the output of `source` into the file at `path`, unless
+/// that file already has content.
+pub(crate) fn create_command(source: &str, path: &Path) -> String {
+    let guard = command!("test ! -s {}", path.display());
+    format!("{guard} && {source} | {}", encrypt_command(path))
+}
+
 /// Returns the shell command that encrypts its input into the secrets file at `path`. The command
 /// ignores `.sops.yaml`, whose rules may not match the file or may select none of its fields.
-pub(crate) fn encrypt_command(path: &Path) -> String {
+fn encrypt_command(path: &Path) -> String {
     if path.extension().is_some_and(|extension| extension == "age") {
         return command!("age --armor -r AGE_PUBLIC_KEY -o {}", path.display());
     }
     command!(
-        "sops --config /dev/null encrypt --age AGE_PUBLIC_KEY --filename-override {} > {}",
+        "sops --config /dev/null encrypt --age AGE_PUBLIC_KEY --input-type yaml --filename-override {} > {}",
         path.display(),
         path.display()
     )
@@ -206,8 +213,11 @@ pub(crate) fn encrypt_command(path: &Path) -> String {
 
 /// Returns the next step for a cluster file whose secrets file at `path` does not exist.
 pub(crate) fn missing_file_hint(path: &Path) -> String {
-    let advice = "restore the file, or pass --secrets FILE; for a new cluster, run: machinectl gen secrets -o -";
-    format!("{advice} | {}", encrypt_command(path))
+    let advice = "restore the file, or pass --secrets FILE; for a new cluster, run";
+    format!(
+        "{advice}: {}",
+        create_command("machinectl gen secrets -o -", path)
+    )
 }
 
 /// Validates the decrypted content of the secrets file at `path`.

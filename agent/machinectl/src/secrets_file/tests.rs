@@ -317,3 +317,16 @@ mod real {
         }
     }
 }
+
+#[test]
+fn printed_command_keeps_an_existing_secrets_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(1).unwrap();
+    let line = create_command("true", file.path());
+    let status = std::process::Command::new("sh")
+        .arg("-c")
+        .arg(line)
+        .status();
+    assert!(!status.unwrap().success());
+    assert_eq!(std::fs::read(file.path()).unwrap(), [0]);
+}

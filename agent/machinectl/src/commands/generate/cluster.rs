@@ -65,8 +65,7 @@ fn print_next_steps(args: &GenClusterArgs) {
             Some(folder) => command!("cat {}", folder.join("secrets.yaml").display()),
             None => "machinectl gen secrets -o -".to_owned(),
         };
-        let encrypt = crate::secrets_file::encrypt_command(&secrets);
-        steps.push(format!("{source} | {encrypt}"));
+        steps.push(crate::secrets_file::create_command(&source, &secrets));
     }
     steps.push(match args.from {
         Some(_) => command!("machinectl diff -f {}", args.output.display()),
