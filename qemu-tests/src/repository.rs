@@ -85,6 +85,15 @@ impl Repository {
         )
     }
 
+    /// Writes a file, and encrypts it with `sops` for the repository's key.
+    pub fn write_sops_file(&self, name: &str, text: &str) -> anyhow::Result<()> {
+        put(&self.path(name), text)?;
+        self.shell(
+            r#"sops encrypt -i --age "$(age-keygen -y ../key)" "$0""#,
+            name,
+        )
+    }
+
     fn shell(&self, script: &str, argument: &str) -> anyhow::Result<()> {
         let output = self
             .command("sh")

@@ -185,9 +185,37 @@ fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyho
     repo.edit(", livez-grace-period: -1s", "")?;
     repo.expect("apply --yes", 0, 600)?;
     ensure!(generations(&repo)? == json!([6, 4, 4, 5]));
+
+    let revocation = "revokedClients: [eve], controlPlaneEndpoint";
+    repo.edit("controlPlaneEndpoint", revocation)?;
+    repo.expect("apply --yes -n w1", 0, 300)?;
+    repo.edit(revocation, "controlPlaneEndpoint")?;
+    contains(&repo.expect("apply --yes", 3, 120)?, "--drop-revocations")?;
+    repo.expect("apply --yes --drop-revocations", 0, 300)?;
+    check_support_archive_hides_encrypted_fields(&mut cluster, &repo)?;
     repo.ensure_no_secret_leaked()?;
     cluster.done();
     Ok(())
+}
+
+fn check_support_archive_hides_encrypted_fields(
+    cluster: &mut Cluster,
+    repo: &Repository,
+) -> anyhow::Result<()> {
+    repo.write_sops_file(
+        "site.sops.yaml",
+        "machine: {kubelet: {nodeLabels: {site: hidden-site}}}",
+    )?;
+    repo.edit("groups:\n", "groups:\n  worker: site.sops.yaml\n")?;
+    repo.expect("apply --yes", 0, 300)?;
+    let archive = cluster.home().join("w1.tar.gz").display().to_string();
+    cluster.machinectl(&["support", "-n", "w1", "-f", &archive], 120)?;
+    let output = std::process::Command::new("tar")
+        .args(["-xzOf", &archive, "--wildcards", "*/configs/generation-*"])
+        .output()?;
+    let configs = String::from_utf8_lossy(&output.stdout);
+    ensure!(!configs.contains("hidden-site"), "{configs}");
+    contains(&configs, "nodeLabels.site")
 }
 
 #[test]
@@ -401,6 +429,15 @@ fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()
     let old = repo.expect("diff --secrets old.sops.yaml", 4, 120)?;
     contains(&old, "skipped 2 machines")?;
     contains(&old, "newest secrets file")?;
+
+    // The machines still authenticate secrets from before a rotation of only the Kubernetes keys.
+    std::fs::copy(repo.path("secrets.sops.yaml"), repo.path("old.sops.yaml"))?;
+    repo.expect("rotate start --only kubernetes --now --wait", 0, 900)?;
+    contains(
+        &repo.expect("diff --secrets old.sops.yaml", 3, 120)?,
+        "the secrets file is outdated",
+    )?;
+    repo.expect("apply --yes", 0, 300)?;
 
     // The file has w1's future address, and -n gives the address that w1 still has.
     repo.edit("192.0.2.12", "192.0.2.19")?;
