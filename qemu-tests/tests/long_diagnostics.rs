@@ -88,8 +88,9 @@ fn host_views_work_in_the_sandbox_on_a_full_disk_and_without_containerd() -> any
     );
     check_reader_views(&operator)?;
 
-    // The agent would start containerd again if the unit were only stopped.
-    machine.sh("systemctl mask --runtime --now containerd", 120)?;
+    // The agent would start containerd again. A masked unit would lose its KillMode, and kill the pods.
+    let stop = "mount --bind /usr/bin/false /usr/bin/containerd && systemctl kill --kill-whom=main -s KILL containerd";
+    machine.sh(stop, 120)?;
     operator.expect_error("host containers", "containerd is not running")?;
     operator.expect("logs etcd --tail 5", &["\"level\""])?;
     operator.expect("logs --pod default/filler --container main", &["started"])?;

@@ -176,7 +176,7 @@ fn operator_reads_etcd_logs(cluster: &mut Cluster) -> anyhow::Result<PathBuf> {
         "operator",
         "logs etcd --previous",
         0,
-        "starting local member",
+        "\"starting local member",
     )?;
     let pods = cluster
         .node("cp1")?

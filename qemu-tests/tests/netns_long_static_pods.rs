@@ -61,3 +61,50 @@ fn etcd_is_recovered_on_a_control_plane_that_booted_without_quorum() -> anyhow::
     cluster.done();
     Ok(())
 }
+
+/// The tried API server hangs instead of crashing, so only the end of the trial reverts the config.
+/// The other control plane does not help, because cp1's kubelet uses the local API server.
+#[test]
+fn tried_config_is_reverted_while_the_local_api_server_hangs() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrapped("netns-try-api-server", DOUBLE, &["cp1", "cp2"])?;
+    let at = cluster.node_argument("cp1")?;
+    let flag = "\ncluster:\n  apiServer: {extraArgs: {v: '1'}}\n";
+    let config = cluster.edit_config("cp1", "\ncluster:\n", flag)?;
+    let try_config = [
+        "apply-config",
+        "-n",
+        &at,
+        "-f",
+        &config,
+        "--mode",
+        "try",
+        "--timeout",
+        "3m",
+    ];
+    cluster.machinectl(&try_config, 60)?;
+    cluster.until(
+        150,
+        "the tried API server to log its flags",
+        |this, deadline| {
+            let log = this.machinectl_quietly(&["logs", "kube-apiserver", "-n", &at], deadline)?;
+            ensure!(log.stdout.contains("FLAG: "), "{}", log.stderr);
+            Ok(())
+        },
+    )?;
+    cluster.node("cp1")?.freeze("kube-apiserver")?;
+    cluster.machinectl(&["service", "restart", "kubelet", "-n", &at], 60)?;
+    cluster.until(400, "the agent to stop the tried pod", |this, deadline| {
+        let events = this
+            .machinectl_quietly(&["events", "-n", &at], deadline)?
+            .stdout;
+        ensure!(
+            events.contains("stop the outdated pod kube-apiserver"),
+            "{events}"
+        );
+        Ok(())
+    })?;
+    cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 300)?;
+    cluster.until_joined(&["cp1", "cp2"], 60)?;
+    cluster.done();
+    Ok(())
+}
