@@ -126,7 +126,9 @@ fn unchecked_encryption_to_standard_output_gives_a_warning() {
     let line = format!("rotate encryption-key demo --secrets - --recipient {recipient}");
     let secrets = std::fs::File::open(home.path().join("demo/secrets.yaml")).unwrap();
     let mut command = common::at_home(home.path());
-    command.args(line.split(' ')).stdin(secrets);
+    command
+        .args(line.split(' '))
+        .write_stdin(std::io::read_to_string(secrets).unwrap());
     let (code, _, err) = common::run_and_capture(&mut command);
     assert!(code == 0 && err.contains("warning: cannot check"), "{err}");
 }
