@@ -118,6 +118,9 @@ impl ClusterFile {
     pub fn without_secrets(path: &Path, bytes: &[u8]) -> Result<Self, InvalidFile> {
         let definition = ClusterDefinition::parse(path, bytes, &DiskReader(None))
             .map_err(|problems| invalid_file(path, problems))?;
+        if let Some(secrets) = &definition.secrets {
+            crate::secrets_file::warn_if_keys_are_exposed(secrets);
+        }
         let failed = |why: String| unreadable_file(path, Failure::failed(why));
         let text = generate::generate_secrets_yaml(SystemTime::now())
             .map_err(|error| failed(error.to_string()))?;
@@ -225,6 +228,7 @@ impl ClusterFile {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.config_warnings.clone();
         warnings.extend(self.definition.warnings(&self.default_cluster_id));
+        warnings.extend(options::split_window_warnings(&self.definition));
         warnings.extend(options::missing_reference_warnings(
             &self.path,
             &self.definition,

@@ -82,21 +82,22 @@ impl DecryptedFile {
             ))
             .with_next_step("check that this is the right file"));
         }
+        if stored.starts_with(b"\0GITCRYPT\0") {
+            return Err(Failure::refused(format!(
+                "{} is encrypted with git-crypt",
+                path.display()
+            ))
+            .with_next_step("run git-crypt unlock"));
+        }
         let (bytes, storage) = if age_format::is_age_file(&stored) {
             let (bytes, envelope) = age_format::decrypt(path, &stored, keys)?;
             (bytes, Storage::Age(envelope))
         } else if let Some(envelope) = sops::SopsEnvelope::detect(&stored) {
             let bytes = envelope.decrypt(path, &stored, keys)?;
-            let clear = clear_fields::find(&stored, &bytes);
-            if !clear.is_empty() {
-                crate::tell!(
-                    "warning: the SOPS file {} has these secrets in clear text: {}\n  next: {CLEAR_FIELDS_HINT}",
-                    path.display(),
-                    clear.join(", ")
-                );
-            }
+            warn_about_clear_fields(path, &stored, &bytes);
             (bytes, Storage::Sops(envelope))
         } else {
+            warn_if_named_as_encrypted(path, &stored);
             (stored, Storage::Plain)
         };
         let bytes = Zeroizing::new(machine_config::decode_to_utf8(bytes.to_vec()));
@@ -106,6 +107,47 @@ impl DecryptedFile {
     /// Whether the file is stored encrypted.
     pub fn is_encrypted(&self) -> bool {
         !matches!(self.storage, Storage::Plain)
+    }
+}
+
+/// Warns about private keys in clear text in a file that should be encrypted. Needs no key, and
+/// ignores a file that cannot be read.
+pub(crate) fn warn_if_keys_are_exposed(path: &Path) {
+    let stored = path
+        .is_file()
+        .then(|| files::read_limited(MAX_STORED_BYTES as u64, path));
+    let stored = Zeroizing::new(stored.and_then(Result::ok).unwrap_or_default());
+    if sops::SopsEnvelope::detect(&stored).is_some() {
+        warn_about_clear_fields(path, &stored, &[]);
+    } else if !age_format::is_age_file(&stored) {
+        warn_if_named_as_encrypted(path, &stored);
+    }
+}
+
+fn warn_about_clear_fields(path: &Path, stored: &[u8], decrypted: &[u8]) {
+    let clear = clear_fields::find(stored, decrypted);
+    if !clear.is_empty() {
+        crate::tell!(
+            "warning: the SOPS file {} has these secrets in clear text: {}\n  next: {CLEAR_FIELDS_HINT}",
+            path.display(),
+            clear.join(", ")
+        );
+    }
+}
+
+/// A file that was decrypted in place keeps its name, under which Git tracks it.
+fn warn_if_named_as_encrypted(path: &Path, clear_text: &[u8]) {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if !clear_text.is_empty()
+        && name
+            .split('.')
+            .skip(1)
+            .any(|part| matches!(part, "sops" | "enc" | "age"))
+    {
+        crate::tell!(
+            "warning: {} is in clear text, although its name marks it as encrypted\n  next: before you commit, encrypt the file and delete its clear-text .oldN backups",
+            path.display()
+        );
     }
 }
 
@@ -128,6 +170,11 @@ impl SecretsFile {
             Some(_) => failure,
             None => failure.with_next_step(SECRETS_FILE_HINT),
         })?;
+        // An encryption command that fails leaves an empty file.
+        if file.bytes.is_empty() && path.is_file() {
+            return Err(Failure::refused(format!("{} is empty", path.display()))
+                .with_next_step(missing_file_hint(path)));
+        }
         if !file.is_encrypted() {
             crate::context::warn_if_readable_by_others(path);
         }

@@ -73,6 +73,11 @@ fn unused_groups_and_missing_references_are_reported() {
         ("groups: {gpu: {machine: {typo: 1}}}", 0, "unknown field"),
         ("release: {version: 1.3.0, file: a}", 0, "release.file"),
         ("extensionFiles: [a]", 0, "extensionFiles: cannot read a"),
+        (
+            "rollout: {maintenanceWindows: [Sat,Sun 02:00-05:00]}",
+            0,
+            "Sat is a window of its own",
+        ),
         ("rollout: {except: [w9]}", 0, "no machine named w9"),
     ] {
         Repository::new(more).assert_reports(code, expected);
@@ -231,5 +236,27 @@ fn only_sops_ciphertext_in_a_manifest_is_an_error() {
     ] {
         repo.write("object.yaml", format!("{object}\ndata:\n  a: '{value}'\n"));
         repo.assert_reports(code, "ciphertext");
+    }
+}
+
+#[test]
+fn exposed_empty_and_locked_secrets_files_are_named() {
+    let repo = Repository::new("");
+    let secrets = std::fs::read_to_string(repo.0.path().join("secrets.yaml")).unwrap();
+    let with_metadata = format!("{secrets}\nsops: {{mac: x, encrypted_regex: ^data$}}\n");
+    repo.write(
+        "cluster.yaml",
+        CLUSTER.replace("secrets.yaml", "secrets.sops.yaml"),
+    );
+    for (content, flag, code, expected) in [
+        (secrets.as_str(), "", 0, "is in clear text"),
+        (&secrets, " --no-secrets", 0, "is in clear text"),
+        (&with_metadata, " --no-secrets", 0, "machineCA.key"),
+        ("", "", 3, "gen secrets"),
+        ("\0GITCRYPT\0", "", 3, "git-crypt unlock"),
+    ] {
+        repo.write("secrets.sops.yaml", content);
+        let output = repo.run(&format!("validate cluster.yaml{flag}"), code);
+        assert!(output.contains(expected), "{expected}: {output}");
     }
 }

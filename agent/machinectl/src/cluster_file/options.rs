@@ -84,6 +84,26 @@ pub(super) fn missing_reference_warnings(
     warnings
 }
 
+/// YAML splits `[Sat,Sun 02:00-05:00]` at the comma, and a window without times is a whole day.
+pub(super) fn split_window_warnings(definition: &ClusterDefinition) -> Vec<String> {
+    let has_times = |window: &str| window.contains(|c: char| c.is_ascii_digit());
+    let split = definition
+        .rollout
+        .array_windows()
+        .filter(|[first, second]| {
+            first.field == "maintenanceWindows"
+                && second.field == first.field
+                && first.location.line == second.location.line
+                && !has_times(&first.value)
+                && has_times(&second.value)
+        });
+    let warnings = split.map(|[first, second]| format!(
+        "{}: rollout.maintenanceWindows: {} is a window of its own, which lasts all day; if the times apply to it, quote the days and times together, as in \"{},{}\"; otherwise write one window per line",
+        first.location, first.value, first.value, second.value
+    ));
+    warnings.collect()
+}
+
 fn file_error(file: &Path) -> Option<ValueError> {
     match file.metadata() {
         Ok(metadata) if metadata.is_file() && metadata.len() < MAX_POINTER_BYTES => {

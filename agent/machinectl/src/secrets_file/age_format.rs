@@ -127,6 +127,10 @@ impl AgeEnvelope {
         if !keys.recipients.is_empty() {
             let given = keys.recipients.iter();
             let distinct: BTreeSet<_> = given.map(|key| key.trim().to_lowercase()).collect();
+            let parsed = distinct
+                .iter()
+                .map(|key| parse_recipient(key))
+                .collect::<Result<_, _>>()?;
             if distinct.len() < self.recipient_count && !keys.drop_recipients {
                 return Err(Failure::usage(format!(
                     "cannot encrypt {} again: the file has {} recipients, but --recipient names only {}",
@@ -136,7 +140,7 @@ impl AgeEnvelope {
                 ))
                 .with_next_step("pass --recipient once for each recipient, or add --drop-recipients"));
             }
-            return distinct.iter().map(|key| parse_recipient(key)).collect();
+            return Ok(parsed);
         }
         let own_key = self.identity.as_ref().filter(|_| self.recipient_count == 1);
         let own_key = own_key
