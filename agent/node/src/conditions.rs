@@ -173,7 +173,7 @@ impl ConditionKind {
     pub const fn default_next_step(self) -> &'static str {
         match self {
             Self::DiskFull => {
-                "free up disk space: delete the pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd defrag"
+                "free up disk space: find the cause with machinectl host usage, then delete the pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd defrag"
             }
             Self::DiskReadOnly => {
                 "the file system is read-only because the disk is damaged: check machinectl dmesg, then replace the disk"

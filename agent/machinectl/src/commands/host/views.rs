@@ -108,7 +108,7 @@ pub(super) fn usage(response: &GetHostUsageResponse) -> String {
         .chain(items)
     });
     format!(
-        "The state partition (/var) is {} full: {} of {} are free.\n\n{}",
+        "The state partition (/var) is {} full: {} of {} are free. etcd has its own partition.\n\n{}",
         used_percent(response.bytes, response.free_bytes),
         size(response.free_bytes),
         size(response.bytes),
