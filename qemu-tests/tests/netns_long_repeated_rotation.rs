@@ -19,6 +19,8 @@ fn two_rotations_with_leftover_next_secrets_give_three_sets_of_cas() -> anyhow::
     let dir = folder.display().to_string();
     let mut seen = BTreeSet::new();
     record_new_keys(&mut cluster, &mut seen)?;
+    // This step needs the test's kubeconfig, which the first rotation invalidates.
+    refuse_rotation_with_a_misplaced_pod(&mut cluster, &dir)?;
 
     for _ in 0..2 {
         let output =
@@ -37,7 +39,6 @@ fn two_rotations_with_leftover_next_secrets_give_three_sets_of_cas() -> anyhow::
         )?;
     }
     abort_and_repeat_forget_pass(&mut cluster, &dir)?;
-    refuse_rotation_with_a_misplaced_pod(&mut cluster, &dir)?;
     cluster.done();
     Ok(())
 }
