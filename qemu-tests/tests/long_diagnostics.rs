@@ -89,7 +89,8 @@ fn host_views_work_in_the_sandbox_on_a_full_disk_and_without_containerd() -> any
     check_reader_views(&operator)?;
 
     // The agent would start containerd again. A masked unit would lose its KillMode, and kill the pods.
-    let stop = "mount --bind /usr/bin/false /usr/bin/containerd && systemctl kill --kill-whom=main -s KILL containerd";
+    let stop = "mount --bind /usr/bin/false /usr/bin/containerd && pid=$(systemctl show -P MainPID containerd) && \
+                kill -KILL $pid && while [ -e /proc/$pid ]; do sleep 1; done";
     machine.sh(stop, 120)?;
     operator.expect_error("host containers", "containerd is not running")?;
     operator.expect("logs etcd --tail 5", &["\"level\""])?;

@@ -26,7 +26,7 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let pods = pods::RealPods::start(settings, cluster.node("cp1")?, &home, PODS)?;
     for (view, row, rows) in [
         ("network --all", "veth", PODS),
-        ("disks", "/var", 1),
+        ("disks", "tmpfs", 1),
         ("processes", "pause", 2 * PODS),
         ("containers", "running", PODS),
         ("images", "embedded", 1),
