@@ -84,6 +84,7 @@ fn refuse_rotation_with_a_misplaced_pod(cluster: &mut Cluster, dir: &str) -> any
     for flag in ["--accept-pod-failures", "--only=machine-api"] {
         cluster.machinectl(&["rotate", "start", dir, "--dry-run", flag], 60)?;
     }
+    cluster.until_kubectl("delete pod web --force --ignore-not-found")?;
     Ok(())
 }
 
