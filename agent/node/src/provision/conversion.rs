@@ -184,7 +184,6 @@ struct PlannedMirror<'a> {
 impl<'a> PlannedMirror<'a> {
     async fn choose_disks(selector: &'a DiskSelector) -> anyhow::Result<Self> {
         let (booted, all) = (system_disks::booted_disk()?, disks::list_disks().await?);
-        let all = disks::mark_unknown_data(all, disks::ZeroCheck::Ends).await;
         let path = booted.display().to_string();
         let is_booted = |disk: &&Disk| disk.path == path || disk.other_paths.contains(&path);
         let first = all.iter().find(is_booted);

@@ -5,6 +5,8 @@ pub(crate) mod boot_block;
 pub(crate) mod content;
 mod partition;
 mod pod_volumes;
+#[cfg(test)]
+mod probe_tests;
 pub(crate) mod table;
 
 use std::path::Path;
@@ -18,7 +20,7 @@ use serde::Deserialize;
 
 use crate::host::programs;
 
-pub(crate) use blank::{ZeroCheck, mark_unknown_data};
+use blank::{ZeroCheck, mark_unknown_data};
 pub(crate) use partition::{
     drop_page_cache, parent_disk, parent_disk_in_sysfs, partition_extent_from_sysfs,
     register_partitions, wait_for_partition,
@@ -75,12 +77,16 @@ struct BlockDevice {
     children: Vec<BlockDevice>,
 }
 
-/// Lists all disks, and probes the devices that appear empty for data.
+/// Lists all disks, and probes the devices that appear empty for data, with or without a signature.
 pub async fn list_disks() -> anyhow::Result<Vec<Disk>> {
     wait_for_udev().await;
-    let mut devices = list_block_devices().await?;
+    Ok(probe_disks(list_block_devices().await?).await)
+}
+
+async fn probe_disks(mut devices: Vec<BlockDevice>) -> Vec<Disk> {
     join_all(devices.iter_mut().map(probe_empty_devices)).await;
-    Ok(merge_multipath(devices.into_iter().map(to_disk).collect()))
+    let disks = merge_multipath(devices.into_iter().map(to_disk).collect());
+    mark_unknown_data(disks, ZeroCheck::Ends).await
 }
 
 /// Lists all disks from udev's data alone, so a disk that appears empty may contain data.
@@ -116,17 +122,22 @@ pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<Stri
     ))
 }
 
-/// Like [`list_disks`], but a disk that a pod uses as a raw block volume counts as in use too.
-pub(crate) async fn list_disks_marking_pod_volumes_in_use() -> anyhow::Result<Vec<Disk>> {
-    let mut disks = list_disks().await?;
+/// Like [`list_disks`], but a disk that a pod uses as a raw block volume counts as in use too, and
+/// an empty disk must also have zeros between its ends.
+pub(crate) async fn list_disks_for_rebuild() -> anyhow::Result<Vec<Disk>> {
+    let disks = list_disks().await?;
     let pod_volumes = find_pod_volumes(&list_block_devices().await?)?;
+    Ok(mark_unsafe_rebuild_targets(disks, &pod_volumes).await)
+}
+
+async fn mark_unsafe_rebuild_targets(mut disks: Vec<Disk>, pod_volumes: &[String]) -> Vec<Disk> {
     for disk in &mut disks {
         let mut paths = disk.other_paths.iter().chain([&disk.path]);
         if paths.any(|path| pod_volumes.contains(path)) {
             disk.unusable = Some(DISK_IN_USE_REASON);
         }
     }
-    Ok(disks)
+    mark_unknown_data(disks, ZeroCheck::EndsAndSamples).await
 }
 
 fn find_pod_volumes(devices: &[BlockDevice]) -> anyhow::Result<Vec<String>> {

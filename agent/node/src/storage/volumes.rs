@@ -156,7 +156,6 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     };
-    let disks = disks::mark_unknown_data(disks, disks::ZeroCheck::Ends).await;
     let resolved = DataVolume {
         disk,
         ..wanted.clone()

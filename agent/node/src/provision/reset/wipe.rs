@@ -310,9 +310,7 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
         let mut file = open_exclusively(device)?;
         let length = file.seek(SeekFrom::End(0))?;
         log_progress(&format!("wiping {path}, {}", DisplaySize(length)));
-        let edge = EDGE_BYTES.min(length);
-        zero_range(&file, 0, edge)?;
-        zero_range(&file, length - edge, edge)?;
+        zero_ends(&file)?;
         for at in CEPH_LABELS.into_iter().filter(|at| *at < length) {
             zero_range(&file, at, EDGE_BYTES.min(length - at))?;
         }
@@ -344,8 +342,21 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
         // Zeroed blocks still take space on thin-provisioned storage, and a discard frees them. Not
         // every disk supports discards.
         tracing::info!("reset: cannot discard the blocks of {path} after wiping it: {error:#}");
+    } else if let Err(error) = open_exclusively(device).and_then(|file| zero_ends(&file)) {
+        // Discarded blocks may read as random data, and the disk would then not count as empty.
+        tracing::warn!(
+            "reset: cannot zero the ends of {path} after discarding its blocks: {error}"
+        );
     }
     Ok(())
+}
+
+fn zero_ends(mut file: &File) -> std::io::Result<()> {
+    let length = file.seek(SeekFrom::End(0))?;
+    let edge = EDGE_BYTES.min(length);
+    zero_range(file, 0, edge)?;
+    zero_range(file, length - edge, edge)?;
+    file.sync_all()
 }
 
 /// Zeroes a byte range. Tries `PUNCH_HOLE` first, which lets the disk discard the blocks but is not

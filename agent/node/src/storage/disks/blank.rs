@@ -21,14 +21,14 @@ const WIPED_GPT_HEADER: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 92, 0, 0, 
 
 /// The parts of a disk that must be zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ZeroCheck {
+pub(super) enum ZeroCheck {
     /// Accepts the data that a quick wipe or an interrupted format leaves between the ends.
     Ends,
     EndsAndSamples,
 }
 
 /// Marks each usable disk that appears empty but fails the check as having data.
-pub(crate) async fn mark_unknown_data(mut disks: Vec<Disk>, check: ZeroCheck) -> Vec<Disk> {
+pub(super) async fn mark_unknown_data(mut disks: Vec<Disk>, check: ZeroCheck) -> Vec<Disk> {
     for disk in &mut disks {
         if disk.contents != DiskContents::Empty || disk.unusable.is_some() {
             continue;

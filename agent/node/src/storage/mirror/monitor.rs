@@ -172,8 +172,7 @@ async fn list_disks(observed: &mut MirrorObservation, polled: &PolledState) -> a
     let all = if observed.arrays.iter().all(ObservedArray::is_redundant) {
         disks::list_disks_without_probing().await?
     } else {
-        let listed = disks::list_disks_marking_pod_volumes_in_use().await?;
-        disks::mark_unknown_data(listed, disks::ZeroCheck::EndsAndSamples).await
+        disks::list_disks_for_rebuild().await?
     };
     observed.disks = inspect_disks(all, &observed.record.mirror).await;
     observed

@@ -1,0 +1,77 @@
+//! Tests which disks may be erased automatically. Sparse files stand in for the disks.
+
+/// These tests run `wipefs` and `sfdisk`.
+mod real {
+    use std::os::unix::fs::FileExt;
+
+    use machine_plan::disks::choose_install_disk;
+    use tempfile::NamedTempFile;
+
+    use super::super::*;
+
+    const SIZE: u64 = 16 << 30;
+    const FIRST_PARTITION_OFFSET: u64 = 1 << 20;
+
+    fn disk_with(bytes: &[u8], offset: u64) -> NamedTempFile {
+        let disk = NamedTempFile::new().unwrap();
+        disk.as_file().set_len(SIZE).unwrap();
+        disk.as_file().write_all_at(bytes, offset).unwrap();
+        disk
+    }
+
+    async fn probe(disk: &NamedTempFile) -> Vec<Disk> {
+        let device = serde_json::json!({
+            "path": disk.path(), "type": "disk", "size": SIZE, "ro": false, "model": "Acme", "serial": "S1",
+        });
+        probe_disks(vec![serde_json::from_value(device).unwrap()]).await
+    }
+
+    #[tokio::test]
+    async fn install_erases_unknown_data_only_if_the_disk_is_selected_by_serial() {
+        let disks = probe(&disk_with(b"data", 0)).await;
+        let by_model = DiskSelector {
+            model: Some("Acme".to_owned()),
+            ..DiskSelector::default()
+        };
+        for selector in [DiskSelector::default(), by_model] {
+            let reason = choose_install_disk(&disks, &selector).unwrap_err().reason;
+            assert!(reason.contains("data in an unknown format"), "{reason}");
+        }
+        let by_serial = DiskSelector {
+            serial: Some("S1".to_owned()),
+            ..DiskSelector::default()
+        };
+        choose_install_disk(&disks, &by_serial).unwrap();
+    }
+
+    #[tokio::test]
+    async fn disk_is_empty_if_an_install_stopped_before_writing_the_partition_table() {
+        let marker = content::UNFINISHED_INSTALL_MARKER.as_bytes();
+        let disk = disk_with(marker, FIRST_PARTITION_OFFSET);
+        assert_eq!(probe(&disk).await[0].contents, DiskContents::Empty);
+
+        // A second attempt erases the signatures of the first attempt's table.
+        let path = disk.path().to_str().unwrap();
+        programs::run(
+            "sfdisk",
+            &["--quiet", path],
+            "label: gpt\n,10M\n",
+            COMMAND_TIMEOUT,
+        )
+        .await
+        .unwrap();
+        programs::run("wipefs", &["--all", "--force", path], "", COMMAND_TIMEOUT)
+            .await
+            .unwrap();
+        assert_eq!(probe(&disk).await[0].contents, DiskContents::Empty);
+    }
+
+    #[tokio::test]
+    async fn data_between_blank_ends_prevents_a_rebuild_but_not_an_install() {
+        let disk = disk_with(b"data", SIZE / 2);
+        let disks = probe(&disk).await;
+        choose_install_disk(&disks, &DiskSelector::default()).unwrap();
+        let disks = mark_unsafe_rebuild_targets(disks, &[]).await;
+        assert_eq!(disks[0].contents.to_string(), "data in an unknown format");
+    }
+}
