@@ -1,6 +1,9 @@
 use std::time::Duration;
 
+use machine_config::RotationScope;
+use machine_config::generate::generate_successor_secrets;
 use machine_pki::{IssuedCertificate, TlsUsage};
+use machine_plan::key_rotation::{RotationApproval, RotationPass};
 
 use super::*;
 use crate::api::fixture::{cluster, enrolled, start_api};
@@ -205,6 +208,47 @@ async fn worker_with_the_old_kubernetes_ca_joins_only_until_the_forget_pass() {
         if pass == RotationPass::Forget {
             let error = result.unwrap_err().to_string();
             assert!(error.contains("retired the kubernetesCA"), "{error}");
+        } else {
+            result.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn worker_with_the_old_kubernetes_ca_is_refused_only_after_the_forget_pass() {
+    let control_plane = start_api().await;
+    let directory = tempfile::tempdir().unwrap();
+    let worker = enrolled(directory.path(), &cluster().worker);
+    let entry = worker.active_config().unwrap();
+    let identity_path = directory.path().join("identity.pem");
+    let at = ("127.0.0.1", control_plane.address.port());
+
+    let (ledger, scope) = (&control_plane.ledger, RotationScope::Kubernetes);
+    let old = ledger.active_config().unwrap().bundle.secrets.clone();
+    let new = generate_successor_secrets(&old.unwrap(), &[scope], SystemTime::now()).unwrap();
+    let (keys, now) = (new.signing_keys(scope), machine_node::time::now_ms() / 1000);
+    let approval = RotationApproval {
+        up_to: RotationPass::Forget,
+        without: Default::default(),
+    };
+    ledger
+        .update_key_rotation(|state, current| state.stage(scope, &keys, approval, current, now))
+        .unwrap();
+
+    for pass in [
+        RotationPass::Trust,
+        RotationPass::Issue,
+        RotationPass::Forget,
+    ] {
+        ledger
+            .update_key_rotation(|state, current| state.advance(scope, &keys, pass, current, now))
+            .unwrap();
+        let pki = directory.path().join(pass.as_str());
+        let result = fetch_kubelet_certificate(&entry, &identity_path, at, &pki).await;
+        if pass == RotationPass::Forget {
+            let error = format!("{:#}", result.unwrap_err());
+            assert!(error.contains("has retired the kubernetesCA"), "{error}");
+            assert!(!pki.exists());
         } else {
             result.unwrap();
         }
