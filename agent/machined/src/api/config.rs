@@ -3,6 +3,7 @@
 
 mod comparison;
 mod key_removal;
+mod release_keys;
 
 use machine_plan::config_change::{
     check_disk_layout, check_encryption_and_signing_keys, check_kubernetes_version,
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use machine_config::ConfigBundle;
+use machine_node::extensions::ExtensionStore;
 use machine_node::ledger::{
     ActivationMode, ConfigEntry, ConfigSubmission, GenerationState, Ledger, RespondingPeers,
 };
@@ -23,6 +25,7 @@ use tonic::Status;
 
 use super::{NodeControl, convert, document};
 use key_removal::check_encryption_key_removal;
+use release_keys::check_release_key_removal;
 
 /// The default and the maximum timeout of a config applied in `try` mode, in seconds.
 const TRY_TIMEOUT_SECONDS: (u32, u32) = (300, 86_400);
@@ -44,6 +47,7 @@ pub(super) async fn validate_and_store_config(
     request: v1::ApplyConfigRequest,
     by: String,
     control: &dyn NodeControl,
+    extensions: &ExtensionStore,
 ) -> Result<ApplyOutcome, Status> {
     let mode = parse_mode(&request)?;
     let (text, bundle) = document::parse_config(request.document).await?;
@@ -57,6 +61,7 @@ pub(super) async fn validate_and_store_config(
             .map_err(convert::config_conflict_status)?;
     }
     check_encryption_key_removal(old, &bundle, control).await?;
+    check_release_key_removal(ledger, &bundle.config, control, extensions)?;
     let reachable_peers = match mode {
         ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {
             peers_for_network_trial(ledger, &bundle, control).await
@@ -335,6 +340,7 @@ pub(super) async fn check_config_rollback_and_probe_peers(
     ledger: &Ledger,
     generation: u64,
     control: &dyn NodeControl,
+    extensions: &ExtensionStore,
 ) -> Result<RespondingPeers, Status> {
     let Ok(old) = ledger.generation_or_newest_if_zero(generation) else {
         return Ok(RespondingPeers::default());
@@ -342,6 +348,7 @@ pub(super) async fn check_config_rollback_and_probe_peers(
     let current = ledger.active_config();
     let now = current.as_ref().map(|current| &current.bundle);
     check_encryption_key_removal(now, &old.bundle, control).await?;
+    check_release_key_removal(ledger, &old.bundle.config, control, extensions)?;
     Ok(peers_for_network_trial(ledger, &old.bundle, control).await)
 }
 

@@ -78,6 +78,7 @@ impl MachineService for MachineHandler {
                 request,
                 peer.audit_name(),
                 parts.control.as_ref(),
+                &parts.extensions,
             )
             .await;
             if dry_run {
@@ -159,6 +160,7 @@ impl MachineService for MachineHandler {
                 &ledger,
                 request.generation,
                 control,
+                &this.parts.extensions,
             )
             .await
             {

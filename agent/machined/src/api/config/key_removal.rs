@@ -63,6 +63,7 @@ mod tests {
     use std::sync::Arc;
 
     use machine_config::generate::replace_encryption_keys_in_yaml;
+    use machine_node::extensions::ExtensionStore;
     use machine_pki::Secret;
     use machined_proto::v1;
 
@@ -77,6 +78,7 @@ mod tests {
         let read = machine_config::parse_and_validate(text.expose().as_bytes()).unwrap();
         let old = read.secrets.unwrap().encryption;
         let control = FakeNodeControl::default();
+        let extensions = ExtensionStore::new(directory.path(), directory.path());
         let apply_keys = async |keys| {
             let document = replace_encryption_keys_in_yaml(&text, keys)
                 .expose()
@@ -91,6 +93,7 @@ mod tests {
                 request,
                 "alice".to_owned(),
                 &control,
+                &extensions,
             )
             .await;
             outcome.map(|outcome| outcome.response.generation)
@@ -109,7 +112,7 @@ mod tests {
         // A rollback goes through the same check. Generation 2 already has the new key, so rolling
         // back to it is allowed.
         assert!(
-            check_config_rollback_and_probe_peers(&ledger, 2, &control)
+            check_config_rollback_and_probe_peers(&ledger, 2, &control, &extensions)
                 .await
                 .is_ok()
         );

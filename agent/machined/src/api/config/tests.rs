@@ -25,6 +25,7 @@ async fn apply_as_alice(
         request,
         "alice".to_owned(),
         &FakeNodeControl::default(),
+        &ExtensionStore::default(),
     )
     .await
 }

@@ -1,7 +1,7 @@
 //! Tests the API calls that store extensions, and that no call can boot an OS version without them.
 
 use aws_lc_rs::signature::Ed25519KeyPair;
-use machine_node::testing::extensions::signed_extension;
+use machine_node::testing::extensions::{public_key_pem, signed_extension};
 use machine_node::upgrade::trial::{TrialOutcome, TrialRecord};
 use machined_proto::v1::extension_part::Part;
 use machined_proto::v1::extension_service_client::ExtensionServiceClient;
@@ -212,4 +212,51 @@ async fn forced_upgrade_and_rollback_are_refused_if_a_name_was_added_after_the_r
             .unwrap();
         client.upgrade(request).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn release_key_of_an_active_extension_is_removed_only_together_with_the_extension() {
+    let (server, _folder) = machine(&key(7)).await;
+    let mut client = client(&server, "machined:admin").await;
+    let config = |names: &str, seeds: &[u8]| {
+        let keys: Vec<_> = seeds
+            .iter()
+            .map(|seed| public_key_pem(&key(*seed)))
+            .collect();
+        let keys = serde_json::to_string(&keys).unwrap();
+        let fields = format!("machine:\n  extensions: [{names}]\n  releaseKeys: {keys}\n");
+        let document = cluster().control_plane.replacen("machine:\n", &fields, 1);
+        v1::ApplyConfigRequest {
+            document: document.into_bytes(),
+            ..Default::default()
+        }
+    };
+    let without_key = client.apply_config(config("zfs", &[9])).await.unwrap();
+    client.apply_config(config("zfs", &[8, 9])).await.unwrap();
+    let zfs = signed_extension(&key(8), "zfs", OLD, IMAGE);
+    let id = machine_plan::digest::digest(&zfs.manifest);
+    let mut admin = extension_client(&server, "machined:admin").await;
+    put(&mut admin, zfs).await.unwrap();
+    let report = serde_json::json!({"set": {"zfs": id}, "merged": {"zfs": {}}}).to_string();
+    let path = server.directory.path().join("run/report.json");
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    machine_node::durable::write_atomically(&path, report.as_bytes(), 0o600).unwrap();
+
+    let rollback = v1::RollbackConfigRequest {
+        generation: without_key.into_inner().generation,
+        ..Default::default()
+    };
+    for refused in [
+        client.apply_config(config("zfs", &[9])).await.unwrap_err(),
+        client.rollback_config(rollback).await.unwrap_err(),
+    ] {
+        assert!(
+            refused
+                .message()
+                .contains("signed the active extension zfs"),
+            "{refused}"
+        );
+    }
+    client.apply_config(config("zfs", &[8])).await.unwrap();
+    client.apply_config(config("", &[9])).await.unwrap();
 }
