@@ -1,5 +1,7 @@
 //! A fake machine API server with real TLS, real gRPC and canned responses.
 
+pub mod key_rotation;
+
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -9,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use machine_pki::code::{EnrolmentCode, EnrolmentProofSender};
 use machine_pki::{CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, TlsUsage};
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
+use machined_proto::v1::key_rotation_service_server::KeyRotationServiceServer;
 use machined_proto::v1::machine_service_server::{MachineService, MachineServiceServer};
 use machined_proto::v1::*;
 use rustls::pki_types::pem::PemObject;
@@ -53,6 +56,12 @@ pub struct FakeState {
     pub system: Arc<Mutex<SystemVersions>>,
     /// Redacts the secrets of the machine's config from its logs.
     pub scrubber: Arc<Mutex<machine_config::SecretScrubber>>,
+    /// Whether the installer finds an installation on the first disk.
+    pub is_installed: bool,
+    /// The number of config generations that the history lists after the first two.
+    pub later_generations: Arc<std::sync::atomic::AtomicU64>,
+    /// `None` simulates an agent that cannot rotate keys.
+    pub rotation: Option<key_rotation::FakeRotation>,
 }
 
 /// How the fake machine responds to operations.
@@ -237,10 +246,14 @@ async fn serve(config: ServerConfig, fake: FakeMachine, port: std::sync::mpsc::S
         }
     });
     let mut server = tonic::transport::Server::builder();
-    let router = match fake.mode {
+    let rotation = fake.state.rotation.clone();
+    let mut router = match fake.mode {
         FakeMode::Configured => server.add_service(MachineServiceServer::new(fake)),
         _ => server.add_service(EnrolmentServiceServer::new(fake)),
     };
+    if let Some(rotation) = rotation {
+        router = router.add_service(KeyRotationServiceServer::new(rotation));
+    }
     let incoming = tokio_stream::wrappers::ReceiverStream::new(accepted);
     router.serve_with_incoming(incoming).await.unwrap();
 }
@@ -356,9 +369,14 @@ impl EnrolmentService for FakeMachine {
         } else {
             "/dev/sda"
         };
+        let contents = if self.state.is_installed {
+            "a machined installation"
+        } else {
+            "empty"
+        };
         let plan = InstallPlan {
             disks: vec![
-                disk("/dev/sda", "S1", "empty"),
+                disk("/dev/sda", "S1", contents),
                 disk("/dev/sdb", "S2", "ext4 \"photos\""),
             ],
             device: device.into(),
@@ -446,8 +464,9 @@ impl MachineService for FakeMachine {
             state: "confirmed".into(),
             ..Default::default()
         };
+        let newest = 2 + self.state.later_generations.load(Ordering::SeqCst);
         answer(ListGenerationsResponse {
-            generations: vec![one(1), one(2)],
+            generations: (1..=newest).map(one).collect(),
         })
     }
     async fn rollback_config(
