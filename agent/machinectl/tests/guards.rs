@@ -256,3 +256,22 @@ fn retired_keys_block_apply() {
         "nothing was changed: the secrets file is outdated",
     );
 }
+
+#[test]
+fn misplaced_pod_blocks_a_repeated_finish_only_if_a_kubelet_may_restart() {
+    for (worker_pass, code, expected) in [
+        (Some("forget"), 0, "rollout started"),
+        (Some("issue"), 3, "default/web"),
+        (None, 3, "default/web"),
+    ] {
+        let repo = Repository::new();
+        let mut rotation = repo.write_new_keys("secrets.yaml", "forget");
+        rotation.misplaced_pods.push("default/web".to_owned());
+        repo.serve_rotation("cp1", &rotation);
+        if let Some(pass) = worker_pass {
+            rotation.status.pass = pass.to_owned();
+            repo.serve_rotation("w1", &rotation);
+        }
+        repo.expect("rotate finish .", code, expected);
+    }
+}

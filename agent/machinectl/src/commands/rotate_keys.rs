@@ -205,9 +205,12 @@ pub(super) async fn finish(common: &GlobalArgs, args: &RotateKeysArgs) -> Result
     let local = RotationFiles::read(&args.files)?;
     local.require_rotation()?;
     let mut cluster = RotatingCluster::new(common, &local)?;
-    let planned = cluster
-        .preflight(&finish::goals(&local), args, false)
-        .await?;
+    let goals = finish::goals(&local);
+    let planned = cluster.list_machines(&goals, args).await?;
+    // The goals of a repeated run include scopes whose rotation is complete.
+    if Box::pin(cluster.may_restart_kubelets(&planned, &local, &args.without)).await? {
+        cluster.preflight(&goals, args, false).await?;
+    }
     let holders = cluster.key_holders(&planned, &local)?;
     let wait = finish::time_until_tokens_are_replaced(&cluster, &holders, &local, args).await?;
     // Report the token Secrets first, because the operator can renew them during the wait.

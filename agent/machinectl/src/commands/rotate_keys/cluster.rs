@@ -285,27 +285,62 @@ impl RotatingCluster {
         local: &RotationFiles<'_>,
         scope: RotationScope,
     ) -> Result<(RotationPass, Duration), Failure> {
-        let keys = local.new_secrets().signing_keys(scope);
-        let new: Vec<_> = keys.values().map(|key| key.fingerprint()).collect();
         let mut slowest = (RotationPass::Forget, Duration::MAX);
         for holder in holders {
-            let link = self.connect(&holder.target).await?;
-            let mut client = link.key_rotation_client();
-            let call = client.get_key_rotation(v1::GetKeyRotationRequest {});
-            let mut scopes = link
-                .await_response("rotate", call)
-                .await?
-                .scopes
-                .into_iter();
-            let status = scopes.find(|status| {
-                status.scope == scope.as_str()
-                    && status.fingerprints.iter().all(|own| new.contains(own))
-            });
-            let status = status.unwrap_or_default();
-            let pass = RotationPass::parse(&status.pass).unwrap_or(RotationPass::Staged);
-            slowest = slowest.min((pass, Duration::from_secs(status.seconds_in_pass)));
+            slowest = slowest.min(self.progress_of(&holder.target, local, scope).await?);
         }
         Ok(slowest)
+    }
+
+    async fn progress_of(
+        &self,
+        target: &Target,
+        local: &RotationFiles<'_>,
+        scope: RotationScope,
+    ) -> Result<(RotationPass, Duration), Failure> {
+        let keys = local.new_secrets().signing_keys(scope);
+        let new: Vec<_> = keys.values().map(|key| key.fingerprint()).collect();
+        let link = self.connect(target).await?;
+        let mut client = link.key_rotation_client();
+        let call = client.get_key_rotation(v1::GetKeyRotationRequest {});
+        let mut scopes = link
+            .await_response("rotate", call)
+            .await?
+            .scopes
+            .into_iter();
+        let status = scopes.find(|status| {
+            status.scope == scope.as_str()
+                && status.fingerprints.iter().all(|own| new.contains(own))
+        });
+        let status = status.unwrap_or_default();
+        let pass = RotationPass::parse(&status.pass).unwrap_or(RotationPass::Staged);
+        Ok((pass, Duration::from_secs(status.seconds_in_pass)))
+    }
+
+    /// Whether a machine of the rollout has yet to forget the old Kubernetes keys, or cannot be
+    /// queried. Workers count too, because an aborted rollout leaves them behind the control planes.
+    pub async fn may_restart_kubelets(
+        &self,
+        rollout: &v1::Rollout,
+        local: &RotationFiles<'_>,
+        without: &[String],
+    ) -> Result<bool, Failure> {
+        let scope = RotationScope::Kubernetes;
+        if !local.scopes().contains(&scope) {
+            return Ok(false);
+        }
+        let targets = self.control_planes.session.targets()?;
+        let names = rollout.machines.iter().map(|machine| &machine.name);
+        for name in names.filter(|name| !without.contains(name)) {
+            let Some(target) = targets.iter().find(|target| target.label() == name) else {
+                return Ok(true);
+            };
+            let progress = self.progress_of(target, local, scope).await;
+            if !matches!(progress, Ok((RotationPass::Forget, _))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Asks every control plane what still depends on the old keys, and combines the answers.
