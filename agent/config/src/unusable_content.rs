@@ -28,13 +28,18 @@ pub fn git_leftover_error(subject: &str, text: &str) -> Option<ValueError> {
     Some(ValueError::new(message).with_hint("resolve the conflict, and remove the markers"))
 }
 
-/// Returns an error if the text starts with ciphertext. The message starts with `subject`.
+/// Returns an error if the text starts with ciphertext, after any comment lines. The message
+/// starts with `subject`.
 #[must_use]
 pub fn ciphertext_error(subject: &str, text: &str) -> Option<ValueError> {
+    let first = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#') && *line != "---")?;
     let mut prefixes = CIPHERTEXT_PREFIXES.iter();
-    let (_, tool) = prefixes.find(|(prefix, _)| text.trim_start().starts_with(*prefix))?;
+    let (_, tool) = prefixes.find(|(prefix, _)| first.starts_with(*prefix))?;
     let message = format!("{subject} contains {tool} ciphertext that was not decrypted");
-    let hint = "use the clear text, or a whole file that is encrypted with SOPS or age; a SOPS file needs its sops metadata";
+    let hint = "use the clear text, or a whole file that is encrypted with SOPS or age; a SOPS file needs its sops metadata, and an age file must start with its BEGIN line";
     Some(ValueError::new(message).with_hint(hint))
 }
 

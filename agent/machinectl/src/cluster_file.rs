@@ -17,7 +17,7 @@ use machine_config::cluster_file::{
     ClusterDefinition, ClusterFileProblem, MachineEntry, RenderedConfig,
 };
 use machine_config::unusable_content::ciphertext_error;
-use machine_config::variables::{VARIABLE_HINT, has_variable};
+use machine_config::variables::describe_placeholder;
 use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 use machine_plan::release::OsVersion;
@@ -237,10 +237,8 @@ impl ClusterFile {
         for secret in self.secrets.secret_values() {
             if let Some(error) = ciphertext_error(subject, secret.expose()) {
                 warnings.insert(error.to_string());
-            } else if has_variable(secret.expose()) {
-                warnings.insert(format!(
-                    "{subject} contains a template variable ({VARIABLE_HINT})"
-                ));
+            } else if let Some(placeholder) = describe_placeholder(secret.expose()) {
+                warnings.insert(format!("{subject} contains {placeholder}"));
             }
         }
         let warnings = warnings.into_iter();

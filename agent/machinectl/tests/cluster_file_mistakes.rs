@@ -260,3 +260,68 @@ fn exposed_empty_and_locked_secrets_files_are_named() {
         assert!(output.contains(expected), "{expected}: {output}");
     }
 }
+
+#[test]
+fn age_text_after_a_comment_is_refused() {
+    for file in ["patch.yaml", "hook.conf", "object.yaml"] {
+        let repo = Repository::new(INCLUDES);
+        repo.write(file, "# note\n\n-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n");
+        repo.assert_reports(3, &format!("{file} contains age ciphertext"));
+    }
+}
+
+#[test]
+fn empty_included_file_gives_a_warning() {
+    for file in ["patch.yaml", "hook.conf"] {
+        let repo = Repository::new(INCLUDES);
+        repo.write(file, "");
+        repo.assert_reports(0, &format!("{file} is empty"));
+    }
+}
+
+#[test]
+fn secret_references_give_warnings() {
+    let repo = Repository::new("");
+    for (value, warns) in [
+        ("op://home/registry/password", true),
+        ("vault:secret/data/a#b", true),
+        ("ref+vault://secret/a", true),
+        ("<path:secret/data/a#b>", true),
+        ("vault:8200/v1", false),
+    ] {
+        repo.write(
+            "patch.yaml",
+            format!("machine: {{sysctls: {{vm.a: '{value}'}}}}"),
+        );
+        let output = repo.run("validate cluster.yaml", 0);
+        assert_eq!(output.contains("a secret reference"), warns, "{output}");
+    }
+    let secrets = std::fs::read_to_string(repo.0.path().join("secrets.yaml")).unwrap();
+    let login = "registries: {a.example: {username: ann, password: 'op://a/b/c'}}";
+    repo.write("secrets.yaml", format!("{secrets}\n{login}\n"));
+    repo.assert_reports(0, "secrets file contains a secret reference");
+}
+
+#[test]
+fn time_zone_hint_has_no_command_substitution() {
+    let repo = Repository::new("rollout: {maintenanceWindows: [Sat 02:00-05:00 Europe/Berlin]}");
+    let output = repo.run("validate cluster.yaml", 3);
+    assert!(
+        output.contains("TZ=Europe/Berlin") && !output.contains("$("),
+        "{output}"
+    );
+}
+
+#[test]
+fn sops_mac_mismatch_is_not_blamed_on_the_key() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let repo = Repository::new("");
+    repo.write("patch.yaml", "machine: {}\nsops: {mac: x}\n");
+    for (code, expected) in [(51, "merged without sops"), (128, "SOPS_AGE_KEY_FILE")] {
+        repo.write("sops", format!("#!/bin/sh\nexit {code}\n"));
+        let executable = std::fs::Permissions::from_mode(0o755);
+        std::fs::set_permissions(repo.0.path().join("sops"), executable).unwrap();
+        repo.assert_reports(3, expected);
+    }
+}

@@ -11,7 +11,9 @@ use super::file_names::explain_missing_file;
 use super::manifests;
 use crate::generate::check_patch_syntax;
 use crate::path::DocumentPath;
-use crate::unusable_content::{file_ciphertext_error, find_unusable_value, git_leftover_error};
+use crate::unusable_content::{
+    ciphertext_error, file_ciphertext_error, find_unusable_value, git_leftover_error,
+};
 use crate::variables::find_variables;
 use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
 
@@ -264,9 +266,17 @@ impl<'a> PatchCollector<'a> {
             self.fields.reject(place, path, message, hint);
             return None;
         }
-        if let Some(error) = git_leftover_error(&file.to_string_lossy(), read.text.expose()) {
+        let (name, text) = (file.to_string_lossy(), read.text.expose());
+        if let Some(error) =
+            git_leftover_error(&name, text).or_else(|| ciphertext_error(&name, text))
+        {
             self.fields.report(place, path, error);
             return None;
+        }
+        // A command that fails leaves an empty file if its output is redirected.
+        if text.trim().is_empty() {
+            let warning = format!("{name} is empty; restore its content, or remove this entry");
+            self.fields.warn(place, &warning);
         }
         Some(read)
     }

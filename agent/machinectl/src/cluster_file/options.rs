@@ -6,6 +6,7 @@ use machine_config::ValueError;
 use machine_config::cluster_file::{ClusterDefinition, ClusterFileProblem};
 use machine_config::unusable_content::git_leftover_error;
 use machine_plan::release::OsVersion;
+use machine_plan::rollout::{MaintenanceWindow, ParseWindowError};
 
 use super::{parse_rollout_args, target_of};
 use crate::files;
@@ -39,10 +40,25 @@ pub(super) fn check_command_line_values(definition: &ClusterDefinition) -> Vec<C
         let argument = format!("{}={}", option.flag, option.value);
         if let Err(why) = parse_rollout_args(vec!["release".into(), argument.into()]) {
             let path = format!("rollout.{}", option.field);
-            problems.push(option.location.problem(&path, ValueError::new(why)));
+            let error = time_zone_error(&option.value)
+                .filter(|_| option.field == "maintenanceWindows")
+                .unwrap_or_else(|| ValueError::new(why));
+            problems.push(option.location.problem(&path, error));
         }
     }
     problems
+}
+
+/// The parser's own hint for a time zone name is a command substitution, which needs a shell.
+fn time_zone_error(text: &str) -> Option<ValueError> {
+    let Err(ParseWindowError::NamedTimeZone { zone, window }) = text.parse::<MaintenanceWindow>()
+    else {
+        return None;
+    };
+    let hint = format!(
+        "write \"{window} OFFSET\", with the UTC offset that this command prints: TZ={zone} date +%z; a misspelt name prints +0000"
+    );
+    Some(ValueError::new("time zone names are not supported").with_hint(hint))
 }
 
 /// Warns about files and machines that the cluster file at `path` names, but that do not exist. A

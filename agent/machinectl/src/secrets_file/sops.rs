@@ -19,6 +19,9 @@ use crate::files;
 /// How long `sops` may run. A hardware key may wait for a PIN or a touch.
 const SOPS_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The exit code of `sops` if the key works, but the values do not match the file's MAC.
+const MAC_MISMATCH_EXIT_CODE: i32 = 51;
+
 /// Environment variables that would make `sops` encrypt for other recipients than the file's.
 const RECIPIENT_VARIABLES: [&str; 7] = [
     "SOPS_AGE_RECIPIENTS",
@@ -279,11 +282,12 @@ pub(super) fn run(
     let message = String::from_utf8_lossy(&message);
     let lines = message.lines().filter(|line| !line.trim().is_empty());
     let lines: String = lines.map(|line| format!("\n    {line}")).collect();
-    Err(
-        Failure::usage(format!("sops failed ({status}):{lines}")).with_next_step(
-            "check that sops --decrypt works on the file; for an age key, set SOPS_AGE_KEY_FILE",
-        ),
-    )
+    let next = if status.code() == Some(MAC_MISMATCH_EXIT_CODE) {
+        "the file was edited or merged without sops; restore its last intact version, and repeat the change with sops edit"
+    } else {
+        "check that sops --decrypt works on the file; for an age key, set SOPS_AGE_KEY_FILE"
+    };
+    Err(Failure::usage(format!("sops failed ({status}):{lines}")).with_next_step(next))
 }
 
 fn read_in_background(
