@@ -35,6 +35,12 @@ pub(super) fn normalize(fields: &[&str]) -> Vec<String> {
             words.push(normalize_word(word));
         }
     }
+    if let [day, middle, end, ..] = words.as_slice()
+        && let Some(range) = range_with_end_day(day, middle, end)
+    {
+        words[1] = range;
+        words.remove(2);
+    }
     if let [times, days, ..] = words.as_mut_slice()
         && parse_time_range(times).is_some()
         && parse_days(days).is_some()
@@ -51,6 +57,19 @@ pub(super) fn is_time_zone_name(word: &str) -> bool {
         && word
             .chars()
             .all(|c| c.is_ascii_alphabetic() || "/_-".contains(c))
+}
+
+/// Converts the three words of `Sat 23:00-Sun 03:00` to a time range, if that lasts less than a day.
+fn range_with_end_day(day: &str, middle: &str, end: &str) -> Option<String> {
+    let index = |name: &str| {
+        let days = parse_days(name).filter(|_| !name.contains([',', '-']))?;
+        days.iter().position(|is_set| *is_set)
+    };
+    let (start, end_day) = middle.split_once('-')?;
+    let (start, end) = (parse_clock(start)?, parse_clock(end)?);
+    let expected_day = (index(day)? + usize::from(end < start)) % 7;
+    (index(end_day)? == expected_day)
+        .then(|| format!("{}-{}", format_time(start), format_time(end)))
 }
 
 fn join_words(first: &str, second: &str) -> Option<String> {
@@ -144,6 +163,9 @@ mod tests {
             ("Mon to Fri 9 am to 17:00", "Mon-Fri 09:00-17:00 UTC"),
             ("su,mo 0:00-23:59:59", "su,mo 00:00-24:00 UTC"),
             ("Thu 23:00 1h30m +0100", "Thu 23:00-00:30 +01:00"),
+            ("Sat 23:00-Sun 03:00", "Sat 23:00-03:00 UTC"),
+            ("Sun 23:00 to Mon 03:00 +0100", "Sun 23:00-03:00 +01:00"),
+            ("Sat 01:00-Sat 03:00", "Sat 01:00-03:00 UTC"),
             ("Thu 04:00/1h", "Thu 04:00-05:00 UTC"),
             ("Sat Sun 22:30 for 60min", "Sat,Sun 22:30-23:30 UTC"),
         ] {
@@ -159,6 +181,9 @@ mod tests {
             "Sat Snu 02:00-05:00",
             "Sat 02:00-05:00 Sun",
             "Sat night",
+            "Sat 01:00-Sun 03:00",
+            "Fri 23:00-Sun 03:00",
+            "Sat,Sun 23:00-Sun 03:00",
             "Sat 02:00-05:00 PST",
             "Sat Europe/Berlin 02:00-05:00",
             "Sat 02:00 5",
