@@ -3,7 +3,7 @@
 # release-bounds.conf sets the oldest version that can upgrade to it, and the version floor.
 #
 # A tar archive: manifest.json and its signatures, the keys in use and a root's signatures of them (release-keys.sh), then what the
-# manifest says: /usr, its hash tree, and the kernel image. agent/plan/src/release/manifest.rs reads it.
+# manifest says: /usr, its hash tree, and the kernel image. agent/plan/src/upgrade/release/manifest.rs reads it.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"

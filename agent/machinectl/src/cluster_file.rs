@@ -20,7 +20,7 @@ use machine_config::unusable_content::ciphertext_error;
 use machine_config::variables::describe_placeholder;
 use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 
 use crate::args::StartRolloutArgs;
 use crate::documents::{ConfigDocument, InvalidFile};

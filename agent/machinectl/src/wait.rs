@@ -8,8 +8,8 @@ mod progress;
 use std::time::Duration;
 
 use machine_config::Role;
-use machine_plan::api_states::StageVerdict;
-use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
+use machine_plan::formats::api_states::StageVerdict;
+use machine_plan::formats::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};

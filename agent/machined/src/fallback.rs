@@ -10,14 +10,14 @@ use machine_config::{ComponentKind, KubernetesVersion, MachineConfig};
 use machine_node::boot::boot_id;
 use machine_node::conditions::{Condition, ConditionKind};
 use machine_node::ledger::{ConfigEntry, Ledger};
-use machine_plan::extra_settings::{ExtraSettingsHistory, LastGoodExtraSettings};
-use machine_plan::observed::{
+use machine_plan::health::trial_rules::{TrialCheckResult, TrialTimeouts};
+use machine_plan::reconcile::extra_settings::{ExtraSettingsHistory, LastGoodExtraSettings};
+use machine_plan::reconcile::observed::{
     ComponentCrashLoop, ComponentUptime, ExtraSettingsTrialProgress, ObservedExtraSettings,
     ObservedState,
 };
-use machine_plan::stages::advance_settings_trials;
-use machine_plan::trial_rules::{TrialCheckResult, TrialTimeouts};
-use machine_plan::verdict::ReconcilePlan;
+use machine_plan::reconcile::stages::advance_settings_trials;
+use machine_plan::reconcile::verdict::ReconcilePlan;
 
 use crate::watch::CrashingComponent;
 

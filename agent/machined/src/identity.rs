@@ -21,8 +21,8 @@ use machine_node::time::now_ms;
 use machine_node::upgrade::rollout::RolloutClient;
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec};
-use machine_plan::key_rotation::keys_in_use_digest;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::pki::key_rotation::keys_in_use_digest;
 use machine_plan::render::machine_api_leaf_spec;
 use tokio::net::TcpStream;
 

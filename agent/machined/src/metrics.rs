@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use machine_node::host::pressure::ResourcePressure;
-use machine_plan::key_rotation::KeyRotationState;
-use machine_plan::mirror::status::{MirrorStatus, RaidMemberState};
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::pki::key_rotation::KeyRotationState;
 use machine_plan::rollout::{MachineUpgradeState, Rollout};
+use machine_plan::storage::mirror::status::{MirrorStatus, RaidMemberState};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
 use prometheus_client::metrics::MetricType;
@@ -497,8 +497,8 @@ mod tests {
 
     #[test]
     fn raid_metrics_count_disks_in_sync_and_exist_only_on_a_mirror() {
-        use machine_plan::layout::SystemVolume;
-        use machine_plan::mirror::status::{ArrayMember, ObservedArray};
+        use machine_plan::storage::layout::SystemVolume;
+        use machine_plan::storage::mirror::status::{ArrayMember, ObservedArray};
         let member = |state| ArrayMember {
             partition: String::new(),
             state,

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use machine_node::etcd::data::EtcdDataDir;
 use machine_node::ledger::{Ledger, LedgerError};
-use machine_plan::minor_versions::{PinnedVersions, upgraded_api_server_health};
-use machine_plan::snapshot::SnapshotMinorVersions;
-use machine_plan::trial_rules::TrialCheckResult;
+use machine_plan::etcd::snapshot::SnapshotMinorVersions;
+use machine_plan::health::trial_rules::TrialCheckResult;
+use machine_plan::reconcile::api_server_trial::upgraded_api_server_health;
+use machine_plan::upgrade::minor_versions::PinnedVersions;
 
 use crate::status::{ReconcilePass, StatusBoard};
 

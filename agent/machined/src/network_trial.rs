@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use machine_node::boot;
 use machine_node::ledger::{Ledger, RespondingPeers};
 use machine_node::network::reachability;
-use machine_plan::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
+use machine_plan::health::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 
 use crate::status::StatusBoard;
 use crate::wake::WakeSignal;

@@ -21,8 +21,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::host::systemd::Systemd;
 use machine_node::ledger::Ledger;
-use machine_plan::desired::ETCD_UNIT;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::ETCD_UNIT;
 
 use crate::api::SystemdUnitState;
 use crate::api::control::SystemdServiceControl;

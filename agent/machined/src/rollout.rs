@@ -20,7 +20,8 @@ use machine_node::kube::{KubeApi, KubeClient, KubeError};
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{ReleaseCache, ReleaseCacheWriter, RolloutClient};
-use machine_plan::rollout::{LeaderLivenessTracker, Rollout, RolloutPhase};
+use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::rollout::{LeaderLivenessTracker, Rollout};
 use tokio::task::JoinSet;
 
 use crate::status::StatusBoard;

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use machine_node::conditions::{Condition, ConditionSource};
 use machine_node::time::now_ms;
-pub use machine_plan::api_states::StageVerdict;
-use machine_plan::desired::DesiredState;
-use machine_plan::observed::ObservedState;
+pub use machine_plan::formats::api_states::StageVerdict;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::ObservedState;
+use machine_plan::reconcile::verdict::ReconcilePlan;
 use machine_plan::rollout::Rollout;
-use machine_plan::verdict::ReconcilePlan;
 use tokio::sync::{broadcast, watch};
 
 /// How many recent events are kept for clients to replay.

@@ -3,7 +3,7 @@
 
 use machine_config::RotationScope;
 use machine_node::conditions::{Condition, ConditionKind};
-use machine_plan::key_rotation::{KeyRotationState, RotationPass, ScopeRotation};
+use machine_plan::pki::key_rotation::{KeyRotationState, RotationPass, ScopeRotation};
 
 /// Returns a condition for each scope whose old and new keys are both trusted.
 pub fn unfinished_rotation_conditions(state: &KeyRotationState) -> Vec<Condition> {

@@ -19,8 +19,9 @@ use machine_node::kube::pods;
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::storage::host_paths::InMemoryHostPathDetector;
 use machine_node::time::now_ms;
-use machine_plan::desired::DesiredState;
-use machine_plan::observed::{ObservedState, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::ObservedState;
 
 use crate::clock::{self, ClockAdjustment, ConfigAcceptanceTimes};
 use crate::status::{ReconcilePass, StageStatus, StatusBoard};

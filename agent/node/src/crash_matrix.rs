@@ -14,7 +14,7 @@ mod real;
 mod scenes;
 mod trials;
 
-use machine_plan::action::Action;
+use machine_plan::reconcile::action::Action;
 
 use crate::host::systemd::tests::bench::Bench;
 use page::Cell::{self, Rule, Tested};

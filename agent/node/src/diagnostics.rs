@@ -44,7 +44,7 @@ pub enum DiagnosticError {
 
 /// Returns the directory in which kubelet stores pod logs.
 fn pod_logs_dir(config: &MachineConfig) -> PathBuf {
-    machine_plan::desired::pod_logs_dir(config).into()
+    machine_plan::reconcile::desired::pod_logs_dir(config).into()
 }
 
 /// Returns the value, or adds a warning that `what` cannot be read and returns an empty value.

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
-use machine_plan::desired::DesiredState;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::DesiredState;
 use machine_plan::render::ETCD_CLIENT_PORT;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use machine_config::{MachineConfig, NetworkSettings};
-use machine_plan::address::choose_node_ip;
 use machine_plan::extensions::ExtensionFacts;
 use machine_plan::facts::HostFacts;
+use machine_plan::network::address::choose_node_ip;
 
 use super::NodeError;
 use crate::host::cmdline;

@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use machine_pki::Secret;
-use machine_plan::digest::digest;
-use machine_plan::files::RenderedFile;
-use machine_plan::observed::{ObservedFile, Probe};
+use machine_plan::formats::digest::digest;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::ObservedFile;
+use machine_plan::render::files::RenderedFile;
 use machine_plan::render::{ETCD_DATA_DIR, MANAGED_HOSTS_TOML_HEADER};
 
 use super::NodeError;

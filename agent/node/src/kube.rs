@@ -38,10 +38,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::{Stream, StreamExt, stream};
 use machine_config::MachineConfig;
 use machine_pki::Secret;
-use machine_plan::digest::digest;
-use machine_plan::observed::{ObservedNode, ObservedPeerNode, Probe};
+use machine_plan::formats::digest::digest;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::KubeletServingCsr;
+use machine_plan::reconcile::observed::{ObservedNode, ObservedPeerNode};
 use machine_plan::render::{self, DNS_NOT_READY_TAINT};
-use machine_plan::serving::KubeletServingCsr;
 use zeroize::Zeroizing;
 
 use super::NodeError;

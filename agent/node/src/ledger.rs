@@ -40,9 +40,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use machine_config::ConfigBundle;
-use machine_plan::extra_settings::ExtraSettingsHistory;
-use machine_plan::key_rotation::{KeyRotationError, KeyRotationState};
-use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
+use machine_plan::pki::key_rotation::{KeyRotationError, KeyRotationState};
+use machine_plan::reconcile::extra_settings::ExtraSettingsHistory;
+use machine_plan::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
 
 use crate::boot::ClockReading;
 use crate::durable;

@@ -13,9 +13,9 @@ mod serving;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
+use machine_plan::etcd::membership::EtcdMembershipRecord;
 use machine_plan::facts::HostFacts;
-use machine_plan::membership::EtcdMembershipRecord;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 
 use self::operations::OperationStore;
 use crate::conditions::{Condition, ConditionKind};

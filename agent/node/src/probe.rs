@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

@@ -33,7 +33,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use machine_plan::digest::digest;
+use machine_plan::formats::digest::digest;
 use rand::RngExt;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::json;
@@ -206,7 +206,7 @@ pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
     let manifest = json!({
         "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
         "kubernetes": kubernetes_version(),
-        "etcd": format!("v3.{}.1", machine_plan::render::DEFAULT_EMBEDDED_ETCD_MINOR),
+        "etcd": format!("v3.{}.1", machine_plan::upgrade::minor_versions::DEFAULT_EMBEDDED_ETCD_MINOR),
         "parts": [
             part("usr", usr, json!({ "partition": { "type": id, "name": "usr", "id": id } })),
             part("kernel.efi", kernel, json!({ "file": "EFI/machined/1.efi" })),

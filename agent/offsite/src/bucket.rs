@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use async_trait::async_trait;
 use http::StatusCode;
-use machine_plan::backup::S3Target;
+use machine_plan::etcd::backup::S3Target;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use object_store::{BackoffConfig, RetryConfig};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use data_encoding::BASE64;
 use http::Uri;
-use machine_plan::backup::S3Target;
+use machine_plan::etcd::backup::S3Target;
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;

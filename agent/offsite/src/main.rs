@@ -18,7 +18,7 @@ mod upload;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use machine_plan::backup::UploadRequest;
+use machine_plan::etcd::backup::UploadRequest;
 
 fn main() -> ExitCode {
     match run() {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use machine_plan::backup::{
+use machine_plan::etcd::backup::{
     S3Target, UploadProgress, UploadRequest, backups_to_prune, is_backup_name,
 };
 use object_store::path::Path;

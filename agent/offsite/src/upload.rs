@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use bytes::Buf;
 use http::Method;
-use machine_plan::backup::UploadProgress;
+use machine_plan::etcd::backup::UploadProgress;
 use object_store::client::{HttpRequestBody, HttpService};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;

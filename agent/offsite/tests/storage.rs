@@ -16,7 +16,7 @@ mod storage {
 
         use machine_config::S3BackupStore;
         use machine_pki::Secret;
-        use machine_plan::backup::{S3Target, UploadRequest, backup_name};
+        use machine_plan::etcd::backup::{S3Target, UploadRequest, backup_name};
 
         const START_TIMEOUT: Duration = Duration::from_secs(60);
         const NOON: i64 = 1_800_000_000;

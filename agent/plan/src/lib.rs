@@ -1,56 +1,47 @@
 //! The planner: computes the desired state of a machine, and the next actions that lead to that
 //! state.
 //!
-//! The main entry points:
-//! - [`desired`] derives files, units, certificates and cluster objects from the config and the
-//!   host facts, using [`render`].
-//! - [`stages`] compares the desired state with an [`observed`] state, and returns a [`verdict`]
-//!   for each stage, with the [`action`]s to run.
-//! - [`rollout`] decides the next step of a cluster-wide upgrade.
+//! The main entry points are [`reconcile::desired`], [`reconcile::stages::plan_all_stages`] and
+//! [`rollout::plan_rollout_pass`].
+//!
+//! The modules form layers, and each module imports only modules that are listed below it. If
+//! `machine-node` has a module of the same name, that module carries out the decisions.
+//!
+//! - [`rollout`]: the next step of a cluster-wide upgrade or CA rotation.
+//! - [`reconcile`]: the desired and observed states, the stages and their actions, and which config
+//!   changes are refused or need a reboot.
+//! - [`render`]: the files, certificate specifications and Kubernetes objects that a config
+//!   requires.
+//! - [`kube`]: drains and pod placement.
+//! - [`operation`]: the record of a requested reboot, shutdown, upgrade or reset.
+//! - [`provision`]: reinstall and reset.
+//! - [`upgrade`]: releases, preflight checks, boot entries, the trial boot, and Kubernetes and etcd
+//!   minor versions.
+//! - [`network`]: node IPs and NIC settings.
+//! - [`facts`]: the facts about the host that rendering needs.
+//! - [`extensions`]: extension manifests, and which builds a machine merges and keeps.
+//! - [`etcd`]: membership, health, the maintenance lock, backups, snapshots and disaster recovery.
+//! - [`pki`]: one machine's state in a rotation of the CAs and the service account key.
+//! - [`storage`]: disk selection, the partition layout, the RAID1 mirror and encryption.
+//! - [`health`]: probe results, health snapshots, and the rule and timeouts for automatic rollback.
+//! - [`formats`]: version numbers, digests, timestamps, YAML parsing, and the state names and
+//!   phrases that clients parse.
 //!
 //! The crate is pure: it does no I/O and reads neither the clock nor the environment, so the same
 //! inputs always give the same plan. `clippy.toml` enforces this.
 
-pub mod action;
-pub mod address;
-pub mod api_states;
-pub mod backup;
-pub mod boot_entries;
-pub mod config_change;
-pub mod desired;
-pub mod digest;
-pub mod disks;
-pub mod drain;
-pub mod encryption;
-pub mod etcd_health;
-pub mod etcd_operation;
-pub mod ethernet;
+pub mod etcd;
 pub mod extensions;
-pub mod extra_settings;
 pub mod facts;
-pub mod files;
-pub mod key_rotation;
-pub mod layout;
-pub mod machine_operation;
-pub mod maintenance_lock;
-pub mod membership;
-pub mod minor_versions;
-pub mod mirror;
-pub mod observed;
-pub mod pod_placement;
-pub mod recovery;
-pub mod reinstall;
-pub mod release;
+pub mod formats;
+pub mod health;
+pub mod kube;
+pub mod network;
+pub mod operation;
+pub mod pki;
+pub mod provision;
+pub mod reconcile;
 pub mod render;
-pub mod reset;
-pub mod retired_ca;
 pub mod rollout;
-pub mod serving;
-pub mod snapshot;
-pub mod stable_text;
-pub mod stages;
-pub mod trial;
-pub mod trial_rules;
-pub mod until_boot;
-pub mod verdict;
-pub mod yaml;
+pub mod storage;
+pub mod upgrade;

@@ -38,7 +38,7 @@ pub use observation::{
 pub use options::{MaxUnavailable, ParseMaxUnavailableError, RolloutSettings};
 pub use plan::{RolloutEffect, RolloutPassPlan, plan_rollout_pass};
 pub use record::{
-    MachineProgress, MachineUpgradeState, ParseRolloutError, RollbackRecord, Rollout, RolloutPhase,
+    MachineProgress, MachineUpgradeState, ParseRolloutError, RollbackRecord, Rollout,
 };
 pub use rotation::{RotationProgress, RotationReport, RotationStep, describe_unfinished_rotation};
 pub use start::{PreflightReply, RolloutRequest};

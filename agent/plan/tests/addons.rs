@@ -8,15 +8,18 @@ mod support;
 use std::collections::BTreeSet;
 
 use machine_config::MachineConfig;
-use machine_plan::action::{Action, format_kind_and_name};
-use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::observed::{KubeProxyRemnants, ObservedState, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::{KubeProxyRemnants, ObservedState};
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
+use machine_plan::render::format_kind_and_name;
 use machine_plan::render::{
     CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, dns_forward_file,
 };
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
 use serde_json::{Value, json};
 
 const CONFIG: &str = include_str!("golden/v1.33.12-controlplane/config.yaml");

@@ -7,7 +7,7 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use machine_plan::files::RenderedFile;
+use machine_plan::render::files::RenderedFile;
 use serde_json::Value;
 
 const PAGE: &str = include_str!("../../../docs/operations/cis.md");

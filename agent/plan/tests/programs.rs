@@ -19,7 +19,7 @@ mod programs {
         use std::process::{Command, Output, Stdio};
 
         use machine_config::MachineConfig;
-        use machine_plan::files::RenderedFile;
+        use machine_plan::render::files::RenderedFile;
         use serde_json::Value;
 
         use crate::support;
@@ -98,7 +98,8 @@ mod programs {
                     .filter(|file| file.path.contains("/manifests/"))
                 {
                     let pod: Value =
-                        machine_plan::yaml::parse_single_document(file.content.expose()).unwrap();
+                        machine_plan::formats::yaml::parse_single_document(file.content.expose())
+                            .unwrap();
                     let args = pod["spec"]["containers"][0]["command"].as_array().unwrap();
                     let mut args = args
                         .iter()

@@ -6,10 +6,10 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use machine_plan::action::Action;
-use machine_plan::backup::{BackupRun, BackupRunResult, LatestBackupRuns, ObservedBackups};
-use machine_plan::desired::DesiredState;
-use machine_plan::observed::ObservedState;
+use machine_plan::etcd::backup::{BackupRun, BackupRunResult, LatestBackupRuns, ObservedBackups};
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::ObservedState;
 use machine_plan::render::NodePatch;
 use serde_json::json;
 

@@ -8,12 +8,12 @@ mod support;
 use std::collections::BTreeSet;
 
 use machine_config::KubernetesVersion;
-use machine_plan::desired::DesiredState;
-use machine_plan::minor_versions::{
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::render::kubeadm_cluster_objects;
+use machine_plan::upgrade::minor_versions::{
     MinorUpgrade, OsImageVersions, PinnedVersions, VersionedComponent,
 };
-use machine_plan::release::OsVersion;
-use machine_plan::render::kubeadm_cluster_objects;
 
 const CONFIG: &str = include_str!("golden/v1.20.2-controlplane/config.yaml");
 

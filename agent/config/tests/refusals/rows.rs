@@ -118,7 +118,7 @@ pub const ROWS: &[Row] = &[
         after_boot: "no effect: the setting is used only during the install",
         when_removed: "no effect: the setting is used only during the install",
         tests: &[(
-            "agent/plan/src/disks.rs",
+            "agent/plan/src/storage/disks/tests.rs",
             "install_disk_must_be_unique_and_empty_unless_selected_by_serial",
         )],
     },
@@ -130,7 +130,7 @@ pub const ROWS: &[Row] = &[
         when_removed: "the volume stays mounted until the next boot, as `status` reports, and keeps its data",
         tests: &[
             (
-                "agent/plan/src/disks.rs",
+                "agent/plan/src/storage/disks/tests.rs",
                 "existing_volume_is_reused_and_other_data_is_erased_only_on_request",
             ),
             (
@@ -450,7 +450,7 @@ pub const ROWS: &[Row] = &[
                 "machine_without_a_tpm_is_refused_and_a_late_tpm_needs_no_key",
             ),
             (
-                "agent/plan/src/encryption.rs",
+                "agent/plan/src/storage/encryption.rs",
                 "encryption_is_neither_added_to_nor_removed_from_a_machine_in_service",
             ),
         ],

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use machine_plan::drain::DrainLimits;
+use machine_plan::kube::drain::DrainLimits;
 
 use crate::time::{parse_duration, parse_timeout};
 use crate::wait::OperationTimeout;

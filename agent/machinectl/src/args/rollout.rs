@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
-use machine_plan::minor_versions::{ParseMinorVersionError, VersionedComponent};
 use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, ParseGateError, RolloutGate};
+use machine_plan::upgrade::minor_versions::{ParseMinorVersionError, VersionedComponent};
 
 use super::OutputArgs;
 use crate::time::{parse_duration, parse_timeout};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use machine_config::RotationScope;
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, RolloutGate};
 
 use super::rollout::{RolloutWaitArgs, parse_gate};

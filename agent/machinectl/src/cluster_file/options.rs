@@ -5,7 +5,7 @@ use std::path::Path;
 use machine_config::ValueError;
 use machine_config::cluster_file::{ClusterDefinition, ClusterFileProblem};
 use machine_config::unusable_content::git_leftover_error;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 use machine_plan::rollout::{MaintenanceWindow, ParseWindowError};
 
 use super::{parse_rollout_args, target_of};

@@ -24,7 +24,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use machine_config::cluster_file::MachineEntry;
-use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 pub(super) use apply::apply;
 

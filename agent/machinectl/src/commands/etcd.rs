@@ -25,7 +25,7 @@ use crate::fleet;
 use crate::output::{self, format_table, yes_or_no};
 use crate::session::Session;
 use crate::time;
-use machine_plan::snapshot::SnapshotChecksumVerifier;
+use machine_plan::etcd::snapshot::SnapshotChecksumVerifier;
 
 /// How often the progress of a snapshot download is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

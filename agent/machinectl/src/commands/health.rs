@@ -4,8 +4,8 @@
 mod cause_order;
 mod host_checks;
 
-use machine_plan::api_states::StageVerdict;
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::formats::api_states::StageVerdict;
 use std::fmt;
 
 use machined_proto::v1::{

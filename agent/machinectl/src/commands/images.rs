@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use machine_config::{EMBEDDED_CONTAINER_IMAGE_NAME, generate};
-use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
+use machine_plan::reconcile::desired::DesiredState;
 use serde_json::Value;
 
 use super::generate::generate_error_to_failure;
@@ -52,7 +52,8 @@ pub(super) fn print_required_container_images(
             .chain(&desired.api_server)
             .chain(&desired.controllers);
         for manifest in manifests {
-            let object = machine_plan::yaml::parse_single_document(manifest.content.expose());
+            let object =
+                machine_plan::formats::yaml::parse_single_document(manifest.content.expose());
             collect_images(&object.unwrap_or_default(), &mut images);
         }
         images.insert(config.containerd().sandbox_image.clone());

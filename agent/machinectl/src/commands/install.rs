@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use machine_plan::disks::DisplaySize;
+use machine_plan::storage::disks::DisplaySize;
 use machined_proto::v1::{DiskSelector, InstallPlan, InstallRequest};
 use serde_json::{Value, json};
 

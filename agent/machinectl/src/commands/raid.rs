@@ -3,8 +3,8 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use machine_plan::disks::DisplaySize;
-use machine_plan::mirror::status::{ArrayState, MirrorDiskState};
+use machine_plan::storage::disks::DisplaySize;
+use machine_plan::storage::mirror::status::{ArrayState, MirrorDiskState};
 use machined_proto::v1::{
     GetRaidStatusRequest, GetRaidStatusResponse, RaidArray, RaidDisk, ReplaceRaidDiskRequest,
 };

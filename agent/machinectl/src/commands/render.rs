@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use machine_config::{IpNet, MachineConfig};
 use machine_pki::REDACTED;
-use machine_plan::address::choose_node_ip;
-use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::files::RenderedFile;
+use machine_plan::network::address::choose_node_ip;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::render::files::RenderedFile;
 use machine_plan::render::to_yaml;
 use serde_json::Value;
 

@@ -4,9 +4,9 @@
 pub(crate) mod display;
 mod extensions;
 
-use machine_plan::api_states::RolloutMachineState;
-use machine_plan::release::OsVersion;
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutMachineState;
+use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::formats::os_version::OsVersion;
 use std::time::{Duration, Instant};
 
 use machine_config::Role;

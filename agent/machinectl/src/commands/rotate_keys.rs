@@ -10,7 +10,7 @@ mod finish;
 mod local_files;
 
 use machine_config::{RotationScope, SigningKeyKind};
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 
 use super::rollout::{display, require_done};
 use crate::args::{GlobalArgs, OutputFormat, RotateAdvanceArgs, RotateKeysArgs, RotateStartArgs};

@@ -1,8 +1,8 @@
 //! The `status` command, which shows each machine's config generation, readiness and current
 //! problems.
 
-use machine_plan::api_states::{OsUpgradeState, StageVerdict};
-use machine_plan::encryption::UnlockedBy;
+use machine_plan::formats::api_states::{OsUpgradeState, StageVerdict};
+use machine_plan::storage::encryption::UnlockedBy;
 use machined_proto::v1::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@
 pub(super) mod file;
 pub(super) mod rollback;
 
-use machine_plan::api_states::OsUpgradeState;
+use machine_plan::formats::api_states::OsUpgradeState;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -179,7 +179,10 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
 }
 
 fn is_older(version: &str, than: &str) -> bool {
-    let parse = |text: &str| text.parse::<machine_plan::release::OsVersion>().ok();
+    let parse = |text: &str| {
+        text.parse::<machine_plan::formats::os_version::OsVersion>()
+            .ok()
+    };
     parse(version)
         .zip(parse(than))
         .is_some_and(|(version, than)| version < than)

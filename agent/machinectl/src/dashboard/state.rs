@@ -5,7 +5,7 @@ use machine_config::Role;
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use machine_plan::stable_text::is_failure_event;
+use machine_plan::formats::stable_text::is_failure_event;
 use machined_proto::v1::{EtcdStatusResponse, Event, LogLine, StatusResponse};
 
 use crate::args::HostCommand;

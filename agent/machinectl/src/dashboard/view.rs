@@ -3,7 +3,7 @@
 mod detail;
 mod machines;
 
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutPhase;
 use std::time::Instant;
 
 use ratatui::Frame;

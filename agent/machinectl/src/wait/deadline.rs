@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use machine_plan::stable_text::DRAIN_PROGRESS_PREFIX;
+use machine_plan::formats::stable_text::DRAIN_PROGRESS_PREFIX;
 use tokio::time::Instant;
 
 /// How long a command waits for a reboot, an upgrade or a reset.

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use machine_config::{ConfigBundle, MACHINE_CERT_ORGANIZATION, MachineConfig, Role};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, PkiError, TlsUsage};
-use machine_plan::observed::ObservedState;
+use machine_plan::reconcile::observed::ObservedState;
 use machine_plan::render;
 use machined_proto::v1;
 use tonic::Status;

@@ -5,7 +5,7 @@ mod comparison;
 mod key_removal;
 mod release_keys;
 
-use machine_plan::config_change::{
+use machine_plan::reconcile::config_change::{
     check_disk_layout, check_encryption_and_signing_keys, check_kubernetes_version,
     check_no_etcd_downgrade, check_recovery_key_change, check_revocations_are_kept, check_same_cas,
     check_same_recovery_key, check_same_role_and_cluster,

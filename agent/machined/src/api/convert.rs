@@ -90,7 +90,9 @@ pub fn config_field_conflict_status(path: &str, message: String, hint: &str) -> 
 }
 
 /// Returns the gRPC status for a config change that the planner rejects.
-pub fn config_conflict_status(refused: machine_plan::config_change::ConfigConflict) -> Status {
+pub fn config_conflict_status(
+    refused: machine_plan::reconcile::config_change::ConfigConflict,
+) -> Status {
     config_field_conflict_status(refused.field, refused.message, &refused.hint)
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use machine_config::ConfigBundle;
-use machine_plan::minor_versions::KubernetesVersionMismatch;
+use machine_plan::upgrade::minor_versions::KubernetesVersionMismatch;
 use tonic::Status;
 
 use super::convert;

@@ -365,7 +365,7 @@ async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle),
     document::check_config_gives_api_certificate(&bundle, SystemTime::now())?;
     document::reject_unsupported_kubernetes(
         machine_node::host::image::running_image_versions().and_then(|image| {
-            machine_plan::minor_versions::PinnedVersions::default()
+            machine_plan::upgrade::minor_versions::PinnedVersions::default()
                 .kubernetes_version_mismatch(&bundle.config, &image)
         }),
     )?;

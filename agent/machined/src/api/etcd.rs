@@ -8,9 +8,9 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use machine_node::etcd::SnapshotStream;
 use machine_node::etcd::backup::folder::BackupMetadata;
-use machine_plan::maintenance_lock;
-use machine_plan::membership::{EtcdMember, MemberId, reason_not_to_remove_member};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::maintenance_lock;
+use machine_plan::etcd::membership::{EtcdMember, MemberId, reason_not_to_remove_member};
+use machine_plan::health::probe::Probe;
 use machined_proto::v1;
 use tonic::Status;
 

@@ -8,7 +8,7 @@ use machine_config::{
 use machine_node::kube::{KubeError, retired_keys};
 use machine_node::time::now_ms;
 use machine_pki::{Secret, is_issued_by};
-use machine_plan::key_rotation::{
+use machine_plan::pki::key_rotation::{
     KeyRotationError, KeyRotationState, RotationApproval, RotationPass, keys_in_use_digest,
 };
 use machine_plan::rollout::{RolloutRequest, TargetMinorVersions};

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use machine_node::DrainPreview;
-use machine_plan::drain::DrainLimits;
-use machine_plan::machine_operation::MachineOperationKind;
+use machine_plan::kube::drain::DrainLimits;
+use machine_plan::operation::MachineOperationKind;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_server::MachineService;
 use tokio::sync::Semaphore;
@@ -348,7 +348,7 @@ impl MachineService for MachineHandler {
         let record = AuditRecord::new(&peer_of(&request)?, "EtcdBackup");
         let name = request.into_inner().name;
         // The name goes into the audit log, and a client may send arbitrary bytes.
-        let is_valid_name = machine_plan::backup::is_backup_name(&name);
+        let is_valid_name = machine_plan::etcd::backup::is_backup_name(&name);
         let record = record.with_object(if is_valid_name {
             name.as_str()
         } else {

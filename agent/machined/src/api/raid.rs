@@ -1,6 +1,6 @@
 //! The gRPC handlers that report a mirror's state and request the replacement of a disk.
 
-use machine_plan::mirror::status::{
+use machine_plan::storage::mirror::status::{
     MirrorDiskStatus, MirrorStatus, ObservedArray, RaidMemberState,
 };
 use machined_proto::v1;

@@ -6,12 +6,12 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use machine_node::extensions::build_to_proto;
 use machine_node::time::now_ms;
-use machine_plan::digest::digest;
 use machine_plan::extensions::{ExtensionSet, StoredExtension};
-use machine_plan::release::ReleaseManifest;
+use machine_plan::formats::digest::digest;
 use machine_plan::rollout::{
     RolloutControlCommand, RolloutExtensions, RolloutRequest, TargetMinorVersions,
 };
+use machine_plan::upgrade::release::ReleaseManifest;
 use machined_proto::v1;
 use machined_proto::v1::rollout_service_server::RolloutService;
 use machined_proto::v1::start_rollout_request::Part;

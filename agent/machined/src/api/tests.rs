@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime};
 
 use machine_node::conditions::ConditionKind;
 use machine_pki::{CaKind, CertificateAuthority};
-use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
+use machine_plan::etcd::maintenance_lock::{LockPurpose, MaintenanceLock};
+use machine_plan::operation::MachineOperationKind;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::Code;
@@ -368,8 +368,8 @@ async fn admin_kubeconfig_lifetime_is_audited_defaults_to_a_year_and_is_refused_
 
 #[tokio::test]
 async fn etcd_member_removal_preserves_quorum_and_needs_force_if_member_is_up() {
-    use machine_plan::membership::{EtcdMember, MemberId};
-    use machine_plan::observed::Probe;
+    use machine_plan::etcd::membership::{EtcdMember, MemberId};
+    use machine_plan::health::probe::Probe;
     let server = start_api().await;
     let member = |id, applied| EtcdMember {
         id: MemberId(id),

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use machine_node::ledger::ConfigSubmission;
 use machine_node::testing::Scratch;
 use machine_node::testing::cluster::{cluster, enrolled};
-use machine_plan::observed::{ObservedNode, ObservedUnit, Probe};
-use machine_plan::stages::Stage;
-use machine_plan::verdict::Verdict;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::{ObservedNode, ObservedUnit};
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::verdict::Verdict;
 use sha2::Digest;
 
 use super::*;

@@ -17,8 +17,8 @@ use machine_node::provision::install::{
 };
 use machine_node::provision::sources;
 use machine_node::storage::disks;
-use machine_plan::disks::{Disk, DiskContents};
-use machine_plan::reinstall;
+use machine_plan::provision::reinstall;
+use machine_plan::storage::disks::{Disk, DiskContents};
 
 use crate::api;
 use crate::status::StatusBoard;

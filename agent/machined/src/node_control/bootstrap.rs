@@ -8,8 +8,8 @@ use machine_config::MachineConfig;
 use machine_node::etcd::cluster::EtcdClient;
 use machine_node::files;
 use machine_node::kube::endpoint;
-use machine_plan::etcd_operation::EtcdOperationKind;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::operation::EtcdOperationKind;
+use machine_plan::health::probe::Probe;
 
 use super::RealNodeControl;
 use super::etcd::ETCD_WAIT_RETRY_DELAY;

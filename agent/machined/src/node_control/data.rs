@@ -9,9 +9,9 @@ use machine_node::etcd::backup::folder::{BackupDirectory, BackupMetadata};
 use machine_node::etcd::cluster::EtcdClient;
 use machine_node::etcd::data::EtcdDataDir;
 use machine_node::files;
-use machine_plan::observed::Probe;
-use machine_plan::recovery::EtcdRecoveryContext;
-use machine_plan::snapshot::EncryptedValue;
+use machine_plan::etcd::recovery::EtcdRecoveryContext;
+use machine_plan::etcd::snapshot::EncryptedValue;
+use machine_plan::health::probe::Probe;
 
 use super::RealNodeControl;
 use crate::api::control::EtcdDataControl;

@@ -2,7 +2,7 @@
 
 use machine_node::NodeError;
 use machine_node::storage::{encryption, mirror};
-use machine_plan::mirror::status::MirrorStatus;
+use machine_plan::storage::mirror::status::MirrorStatus;
 
 use super::RealNodeControl;
 use crate::api::control::SystemDiskControl;

@@ -14,15 +14,15 @@ use machine_node::kube::endpoint;
 use machine_node::kube::{ClusterAccess, KubeApi};
 use machine_node::time::now_ms;
 use machine_node::{facts, files};
-use machine_plan::desired::ETCD_UNIT;
-use machine_plan::etcd_health::ObservedEtcdCluster;
-use machine_plan::maintenance_lock::{
+use machine_plan::etcd::health::ObservedEtcdCluster;
+use machine_plan::etcd::maintenance_lock::{
     self, DowntimeRefusal, LockPurpose, LockStatus, MaintenanceLock, ObservedLock,
     check_downtime_allowed,
 };
-use machine_plan::membership::{EtcdMember, MemberId};
-use machine_plan::observed::Probe;
-use machine_plan::recovery::EtcdRecoveryContext;
+use machine_plan::etcd::membership::{EtcdMember, MemberId};
+use machine_plan::etcd::recovery::EtcdRecoveryContext;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::ETCD_UNIT;
 use tokio::time::Instant;
 
 use super::RealNodeControl;

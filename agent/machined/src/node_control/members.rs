@@ -5,9 +5,9 @@ use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::etcd::cluster::{self, EtcdClient};
-use machine_plan::etcd_health::ObservedEtcdCluster;
-use machine_plan::etcd_health::disks::DiskMeasurement;
-use machine_plan::membership::{EtcdMember, MemberId};
+use machine_plan::etcd::health::ObservedEtcdCluster;
+use machine_plan::etcd::health::disks::DiskMeasurement;
+use machine_plan::etcd::membership::{EtcdMember, MemberId};
 
 use super::RealNodeControl;
 use crate::api::control::EtcdMemberControl;

@@ -5,7 +5,7 @@ use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::NodeError;
-use machine_plan::minor_versions::VersionedComponent;
+use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 use super::RealNodeControl;
 use crate::api::control::MinorUpgradePreflight;

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use machine_node::ledger::RespondingPeers;
 use machine_node::network::reachability;
 use machine_node::{DrainPreview, Node};
-use machine_plan::maintenance_lock::{LockPurpose, MaintenanceLock};
+use machine_plan::etcd::maintenance_lock::{LockPurpose, MaintenanceLock};
 
 use super::RealNodeControl;
 use crate::api::control::PowerControl;

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use machine_config::MachineConfig;
 use machine_node::kube::{KubeApi, KubeClient};
 use machine_node::provision::reset::{self, node::NodeSummary};
-use machine_plan::reset::StorageInventory;
+use machine_plan::provision::reset::StorageInventory;
 
 use super::RealNodeControl;
 use crate::api::control::ResetControl;

@@ -3,7 +3,7 @@
 use machine_config::EncryptionKeys;
 use machine_node::etcd::cluster::{EtcdClient, secrets_key_prefix};
 use machine_node::files;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 
 use super::RealNodeControl;
 

@@ -10,7 +10,7 @@ use futures_util::{FutureExt, StreamExt};
 use machine_node::host::systemd::Systemd;
 use machine_node::upgrade::release::{self, InstalledVersions, StagingProgress};
 use machine_node::upgrade::trial;
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::health::snapshot::HealthSnapshot;
 
 use super::RealNodeControl;
 use crate::api::control::OsUpgradeControl;

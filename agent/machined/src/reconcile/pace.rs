@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use machine_plan::observed::{KubeProxyRemnants, ObservedState};
+use machine_plan::reconcile::observed::{KubeProxyRemnants, ObservedState};
 
 /// The first step of the backoff while the machine is not settled, as a number of passes and the
 /// pause after each. Polling starts fast, because most waits are short and other machines may be
@@ -68,8 +68,8 @@ pub(super) fn pass_interval_when_converged(observed: &ObservedState) -> Duration
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::membership::{EtcdMember, MemberId};
-    use machine_plan::observed::Probe;
+    use machine_plan::etcd::membership::{EtcdMember, MemberId};
+    use machine_plan::health::probe::Probe;
 
     use super::*;
 

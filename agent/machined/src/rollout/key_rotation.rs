@@ -7,7 +7,7 @@ use machine_config::RotationScope;
 use machine_node::kube::{KubeClient, misplaced_pods, retired_keys};
 use machine_node::ledger::ConfigEntry;
 use machine_node::upgrade::rollout::{RolloutClient, cluster, record};
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 use machine_plan::rollout::{
     MachineUpgradeState, Rollout, RolloutRequest, RotationStep, describe_unfinished_rotation,
 };

@@ -9,11 +9,11 @@ use machine_node::kube::KubeClient;
 use machine_node::ledger::ConfigEntry;
 use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{RolloutClient, cluster};
-use machine_plan::release::ReleaseManifest;
 use machine_plan::rollout::{
     EXTENDED_GATES_FEATURE, MachineAndNodeList, Rollout, RolloutControlCommand, RolloutRequest,
     RolloutSettings,
 };
+use machine_plan::upgrade::release::ReleaseManifest;
 use machined_proto::v1::UpgradeWish;
 use tonic::Status;
 

@@ -10,8 +10,9 @@ use machine_node::ledger::ConfigEntry;
 use machine_node::upgrade::rollout::record::StoredRollout;
 use machine_node::upgrade::rollout::{RolloutClient, cluster};
 use machine_node::upgrade::trial;
+use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::rollout::{
-    AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, RecordTrust, RecordTrustCheck, Rollout, RolloutPhase,
+    AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, RecordTrust, RecordTrustCheck, Rollout,
 };
 
 /// The control planes are queried at most this often, because listing all nodes is expensive.

@@ -11,7 +11,8 @@ use machine_node::etcd;
 use machine_node::network::interfaces;
 use machine_node::network::routes;
 use machine_node::storage::{disk_space, encryption, mirror};
-use machine_plan::observed::{PodRoute, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::PodRoute;
 use machine_plan::render::ETCD_ENV_FILE;
 
 use crate::wake::WakeSignal;

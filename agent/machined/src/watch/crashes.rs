@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use machine_plan::observed::{ObservedKubernetes, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::ObservedKubernetes;
 use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 
 /// A crash-looping static pod has recovered once it stays up for this long. kubelet's restart
@@ -133,7 +134,7 @@ impl CrashLoopDetector {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::observed::PendingStaticPod;
+    use machine_plan::reconcile::observed::PendingStaticPod;
 
     use super::*;
 

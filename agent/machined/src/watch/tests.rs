@@ -3,12 +3,14 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use machine_node::conditions::ConditionKind;
-use machine_plan::desired::ETCD_UNIT;
-use machine_plan::etcd_health::ReportedEtcdMemberStatus;
-use machine_plan::membership::{EtcdMembershipRecord, MemberId};
-use machine_plan::observed::{
-    EndpointOutage, FileSystemSpace, ObservedState, ObservedUnit, Probe, SlowWalSyncStats,
+use machine_plan::etcd::health::ReportedEtcdMemberStatus;
+use machine_plan::etcd::membership::{EtcdMembershipRecord, MemberId};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::ETCD_UNIT;
+use machine_plan::reconcile::observed::{
+    EndpointOutage, ObservedState, ObservedUnit, SlowWalSyncStats,
 };
+use machine_plan::storage::disk_space::FileSystemSpace;
 
 use super::*;
 use crate::clock;
@@ -171,7 +173,7 @@ fn failed_firewall_stage_gets_its_own_condition() {
 
 #[test]
 fn kubernetes_version_mismatch_suggests_the_version_to_set() {
-    let misfit = machine_plan::minor_versions::KubernetesVersionMismatch {
+    let misfit = machine_plan::upgrade::minor_versions::KubernetesVersionMismatch {
         reason:
             "Kubernetes v1.36.8 is not compatible with this OS image, which has Kubernetes v1.37.3"
                 .to_owned(),

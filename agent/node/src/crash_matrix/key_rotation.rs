@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use machine_config::generate::generate_successor_secrets;
 use machine_config::{ClusterSecrets, RotationScope};
-use machine_plan::key_rotation::{RotationApproval, RotationPass};
+use machine_plan::pki::key_rotation::{RotationApproval, RotationPass};
 
 use super::disk;
 use crate::durable::{self, steps};

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use machine_config::generate::{self, ClusterGenerationInput, NodeHostnameAndRole};
 use machine_config::{KubernetesVersion, Role};
-use machine_plan::action::Action;
-use machine_plan::desired::DesiredState;
-use machine_plan::observed::{ObservedState, PodRoute, Probe};
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::{ObservedState, PodRoute};
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
 use nix::sched::{CloneFlags, unshare};
 
 use super::disk::{self, Tree};

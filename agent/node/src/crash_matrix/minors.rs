@@ -1,6 +1,6 @@
 //! Tests a crash after every step of changing the machine's pinned minor versions.
 
-use machine_plan::minor_versions::PinnedVersions;
+use machine_plan::upgrade::minor_versions::PinnedVersions;
 
 use super::disk;
 use crate::durable::{self, steps};

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use machine_plan::action::Action;
-use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::reset::ExtraWipeTargets;
-use machine_plan::stages::Stage;
+use machine_plan::operation::{MachineOperation, MachineOperationKind};
+use machine_plan::provision::reset::ExtraWipeTargets;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::stage::Stage;
 
 use super::disk::{self, Tree};
 use super::machine::{self, Agent, STATE};

@@ -127,7 +127,7 @@ pub(super) const LINKS: &[Test] = &[
         "deleting_a_virtual_interface_is_idempotent",
     ),
     test(
-        "agent/plan/src/stages/host/tests.rs",
+        "agent/plan/src/reconcile/stages/host/tests.rs",
         "bond_is_deleted_before_its_netdev_file_is_changed_or_removed",
     ),
 ];
@@ -153,7 +153,7 @@ pub(super) const BACKUPS: &[Test] = &[
         "incomplete_backups_are_not_listed_and_are_cleaned_up",
     ),
     test(
-        "agent/plan/src/backup/tests.rs",
+        "agent/plan/src/etcd/backup/tests.rs",
         "backup_in_progress_blocks_other_members_until_it_times_out_or_its_member_is_gone",
     ),
 ];
@@ -172,11 +172,11 @@ pub(super) const POD_STOP_REPEATS: &Argument = &Argument {
 
 pub(super) const OUTDATED_PODS: &[Test] = &[
     test(
-        "agent/plan/src/stages/static_pods/tests.rs",
+        "agent/plan/src/reconcile/stages/static_pods/tests.rs",
         "outdated_pod_is_stopped_and_kubelet_restarted_after_two_minutes",
     ),
     test(
-        "agent/plan/src/stages/static_pods/tests.rs",
+        "agent/plan/src/reconcile/stages/static_pods/tests.rs",
         "missing_pod_causes_one_kubelet_restart_after_five_minutes",
     ),
 ];
@@ -201,7 +201,7 @@ pub(super) const GOING_DOWN: &[Test] = &[
 
 pub(super) const DRAINS: &[Test] = &[
     test(
-        "agent/plan/src/stages/node/tests.rs",
+        "agent/plan/src/reconcile/stages/node/tests.rs",
         "node_is_drained_before_the_cpu_manager_policy_changes",
     ),
     test(
@@ -415,7 +415,7 @@ const OPERATIONS: [(&str, &str, &[Test]); 20] = [
         "rebuild a mirror",
         "a partly rebuilt disk is never used as the source of the data, and its rebuild starts over",
         &[test(
-            "agent/plan/src/mirror/tests/rebuild.rs",
+            "agent/plan/src/storage/mirror/tests/rebuild.rs",
             "interrupted_rebuild_is_resumed_and_its_disk_is_never_trusted",
         )],
     ),

@@ -1,13 +1,15 @@
 //! Crash matrix tests that need real programs: the unit actions on systemd, and the actions that
 //! send requests to an API server. Run them with `just adapters`.
 
-use machine_plan::action::Action;
-use machine_plan::desired::objects_digest;
-use machine_plan::observed::{ObservedNode, ObservedState, Probe};
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::objects_digest;
+use machine_plan::reconcile::observed::{ObservedNode, ObservedState};
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
 use machine_plan::render::DNS_NOT_READY_TAINT;
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
 use serde_json::json;
 
 use super::{assert_tested_cells, disk, kind, machine, scenes, trials};

@@ -5,15 +5,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use machine_config::ComponentKind;
-use machine_plan::desired::{DesiredState, objects_digest};
-use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
-use machine_plan::extra_settings::LastGoodExtraSettings;
-use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
-use machine_plan::observed::{
+use machine_plan::etcd::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
+use machine_plan::etcd::operation::{EtcdOperationKind, RecoverySource};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::{DesiredState, objects_digest};
+use machine_plan::reconcile::extra_settings::LastGoodExtraSettings;
+use machine_plan::reconcile::observed::{
     ComponentCrashLoop, ExtraSettingsTrialProgress, ObservedExtraSettings, ObservedPeerNode,
-    ObservedState, Probe,
+    ObservedState,
 };
-use machine_plan::stages::Stage;
+use machine_plan::reconcile::stage::Stage;
 
 use super::machine::{Agent, MockObservations, STATE, document, with_virtual_ip};
 use crate::durable::{self, steps};

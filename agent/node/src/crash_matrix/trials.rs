@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use machine_plan::action::Action;
-use machine_plan::verdict::Verdict;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::verdict::Verdict;
 
 use super::disk::{self, Inode, Tree};
 use super::machine::{Agent, MachineSnapshot, STATE, SystemState, fail, units};

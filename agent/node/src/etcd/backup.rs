@@ -17,10 +17,10 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::backup::{
+use machine_plan::etcd::backup::{
     BackupFailure, BackupInProgress, BackupRunResult, LastBackup, backup_name, backups_to_prune,
 };
-use machine_plan::observed::FileSystemSpace;
+use machine_plan::storage::disk_space::FileSystemSpace;
 
 use crate::etcd::cluster::EtcdClient;
 use crate::time::now_ms;

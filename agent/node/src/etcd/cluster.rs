@@ -23,12 +23,12 @@ use std::time::Duration;
 use etcd_client::{Client, GetOptions, MemberAddOptions, MemberListResponse};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use machine_plan::backup::ObservedBackupRecord;
-use machine_plan::etcd_health::ObservedMember;
-use machine_plan::etcd_operation::EtcdOperation;
-use machine_plan::maintenance_lock::ObservedLock;
-use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::backup::ObservedBackupRecord;
+use machine_plan::etcd::health::ObservedMember;
+use machine_plan::etcd::maintenance_lock::ObservedLock;
+use machine_plan::etcd::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
+use machine_plan::etcd::operation::EtcdOperation;
+use machine_plan::health::probe::Probe;
 use tonic::Code;
 
 use crate::NodeError;

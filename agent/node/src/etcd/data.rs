@@ -6,13 +6,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_plan::etcd_operation::RecoverySource;
-use machine_plan::observed::{EmptyEtcdLog, EtcdRestoreProgress, Probe};
-use machine_plan::render::ETCD_DATA_DIR;
-use machine_plan::snapshot::{
+use machine_plan::etcd::operation::RecoverySource;
+use machine_plan::etcd::snapshot::{
     EncryptedValue, SnapshotError, SnapshotMinorVersions, read_snapshot_minor_versions,
     sample_encrypted_values,
 };
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::{EmptyEtcdLog, EtcdRestoreProgress};
+use machine_plan::render::ETCD_DATA_DIR;
 use rustix::fs::{FlockOperation, flock};
 
 use super::empty_log;
@@ -273,7 +274,7 @@ mod tests {
     use super::*;
     use crate::testing::Scratch;
     use crate::testing::cluster;
-    use machine_plan::etcd_operation::EtcdOperationKind;
+    use machine_plan::etcd::operation::EtcdOperationKind;
 
     fn put(path: &Path, text: &str) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use tokio::time::Instant;
 
 use crate::etcd::cluster::{EtcdClient, secrets_key_prefix};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use machine_plan::membership::MemberId;
+use machine_plan::etcd::membership::MemberId;
 use tokio::time::Instant;
 
 use super::leadership_backoff::LeaderTransferBackoff;

@@ -3,8 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use machine_plan::membership::EtcdMember;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::EtcdMember;
+use machine_plan::health::probe::Probe;
 use tokio::time::Instant;
 
 /// How long a loss of quorum counts as temporary. Within this time a stalled or restarted member

@@ -4,7 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use machine_plan::observed::SlowWalSyncStats;
+use machine_plan::reconcile::observed::SlowWalSyncStats;
 use tokio::time::Instant;
 
 /// etcd's histogram of write-ahead log fsync durations.

@@ -6,8 +6,8 @@ use std::path::Path;
 use machine_plan::extensions::{
     ActivationAttempts, ActivationReport, ExtensionSet, ExtensionState, ExtensionTrial, WorkingSet,
 };
-use machine_plan::release::OsVersion;
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::health::snapshot::HealthSnapshot;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

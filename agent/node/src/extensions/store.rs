@@ -159,7 +159,7 @@ impl ExtensionStore {
             bail!("its file is not on this machine");
         }
         let manifest = self.header(id).ok().map(|header| header.manifest);
-        let manifest = manifest.filter(|bytes| machine_plan::digest::digest(bytes) == id);
+        let manifest = manifest.filter(|bytes| machine_plan::formats::digest::digest(bytes) == id);
         let image = manifest.and_then(|bytes| Some(ExtensionManifest::parse(&bytes).ok()?.image));
         if image.is_some_and(|image| {
             file_sha256(&self.image_path(id)).is_ok_and(|sum| sum == image.sha256)

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use aws_lc_rs::signature::Ed25519KeyPair;
-use machine_plan::boot_entries::{self, BootEntry, BootTarget, GatewayAndPeerReachability};
 use machine_plan::extensions::ExtensionSet;
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::health::snapshot::GatewayAndPeerReachability;
+use machine_plan::health::snapshot::HealthSnapshot;
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootTarget};
 
 use super::*;
 use crate::durable::{self, steps};

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Context;
 use machine_config::MachineConfig;
 use machine_pki::{ReleasePublicKeys, SignedManifest};
-use machine_plan::digest::digest;
 use machine_plan::extensions::ExtensionManifest;
+use machine_plan::formats::digest::digest;
 use machined_proto::v1::ExtensionHeader;
 
 /// The keys that may sign releases and extensions for this machine.

@@ -1,6 +1,6 @@
 //! Reads the command line of the running kernel.
 
-use machine_plan::boot_entries::CONFIG_KERNEL_ARGS_SEPARATOR;
+use machine_plan::upgrade::boot_entries::CONFIG_KERNEL_ARGS_SEPARATOR;
 
 /// Whether the kernel was started with arguments from the config.
 pub fn has_arguments_from_machine_config() -> bool {

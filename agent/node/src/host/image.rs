@@ -4,8 +4,8 @@ use std::path::Path;
 use std::str::FromStr;
 
 use machine_config::KubernetesVersion;
-use machine_plan::minor_versions::OsImageVersions;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::upgrade::minor_versions::OsImageVersions;
 
 /// Returns the versions in the running image, if it records them. They change only with a reboot.
 pub fn running_image_versions() -> Option<OsImageVersions> {

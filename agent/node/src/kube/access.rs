@@ -1,6 +1,6 @@
 //! Chooses the API server and the credentials that this machine uses.
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 
 use super::{ClusterAccess, KubeApi};
 use crate::facts;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::action::format_kind_and_name;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::render::format_kind_and_name;
 use machine_plan::render::{
     AppliedDigests, CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS,
     ObjectRemovedFromConfig, UserEditableObject, object_key,

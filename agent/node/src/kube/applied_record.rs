@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
-use machine_plan::digest::digest;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::digest::digest;
+use machine_plan::formats::os_version::OsVersion;
 use machine_plan::render::AppliedDigests;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_plan::action::format_kind_and_name;
+use machine_plan::render::format_kind_and_name;
 use machine_plan::render::{
     AppliedDigests, ApplyDecision, UserEditableObject, decide_apply, object_key,
 };

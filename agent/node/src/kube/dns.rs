@@ -1,6 +1,6 @@
 //! Checks whether cluster DNS is ready on this node.
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 
 use super::{KubeClient, ObjectList, Pod, percent_encode};
 

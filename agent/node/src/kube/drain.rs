@@ -1,12 +1,12 @@
-//! Drains this machine's node through the Kubernetes API. The rules are in `machine_plan::drain`.
+//! Drains this machine's node through the Kubernetes API. The rules are in `machine_plan::kube::drain`.
 
 mod pods;
 mod volumes;
 
 use std::time::Duration;
 
-use machine_plan::drain::{self as rules, DrainLimits, DrainTracker, OnApiError};
-use machine_plan::observed::DrainProgress;
+use machine_plan::kube::drain::DrainProgress;
+use machine_plan::kube::drain::{self as rules, DrainLimits, DrainTracker, OnApiError};
 use serde_json::json;
 use tokio::time::Instant;
 

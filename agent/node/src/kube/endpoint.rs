@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use machine_config::{ClusterSecrets, MachineConfig};
-use machine_plan::observed::EndpointOutage;
+use machine_plan::reconcile::observed::EndpointOutage;
 use machine_plan::render::API_SERVER_PORT;
 use tokio::net::TcpStream;
 

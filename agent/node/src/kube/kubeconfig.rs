@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
 use machine_pki::Secret;
-use machine_plan::yaml;
+use machine_plan::formats::yaml;
 use serde_json::Value;
 
 use super::KubeError;

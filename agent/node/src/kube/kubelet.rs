@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use machine_config::WorkerCertAndKey;
 use machine_pki::{CertificateFacts, Secret, inspect_certificate, is_within_validity_period};
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::node_user;
 
 use crate::durable;

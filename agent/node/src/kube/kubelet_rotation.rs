@@ -10,7 +10,7 @@ use machine_pki::{
     CaKind, CertificateAuthority, LeafCertificateSpec, PkiError, Secret, TlsUsage,
     inspect_certificate,
 };
-use machine_plan::observed::OutdatedKubeletCertificates;
+use machine_plan::reconcile::observed::OutdatedKubeletCertificates;
 
 use super::kubeconfig::parse_kubeconfig;
 use super::kubelet::{CLIENT_CERT_LINK, SERVING_CERT_LINK, store_certificate};

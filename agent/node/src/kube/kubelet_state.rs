@@ -8,8 +8,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
-use machine_plan::desired::DesiredUnit;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::reconcile::desired::DesiredUnit;
 use serde_json::{Map, Value};
 
 use crate::durable;
@@ -144,7 +144,7 @@ fn remove_state_files(folder: &Path) -> anyhow::Result<bool> {
 }
 
 fn fingerprint(config: &str, hardware: &[String]) -> anyhow::Result<Vec<u8>> {
-    let document = machine_plan::yaml::parse_single_document(config)
+    let document = machine_plan::formats::yaml::parse_single_document(config)
         .map_err(|_| anyhow::anyhow!("kubelet's configuration is not valid YAML"))?;
     let fields = document.as_object();
     let field_entry = |name: &&str| Some(((*name).to_owned(), fields?.get(*name)?.clone()));

@@ -1,6 +1,6 @@
-//! Finds the pods that a kubelet restart would fail. The rule is in `machine_plan::pod_placement`.
+//! Finds the pods that a kubelet restart would fail. The rule is in `machine_plan::kube::pod_placement`.
 
-use machine_plan::pod_placement::pod_matches_node;
+use machine_plan::kube::pod_placement::pod_matches_node;
 use serde::Deserialize;
 use serde_json::Value;
 

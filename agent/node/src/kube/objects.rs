@@ -7,7 +7,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use machine_config::{WORKER_ROLE_LABEL, is_label_value};
 use machine_plan::extensions::MISSING_EXTENSION_TAINT;
-use machine_plan::observed::{NodeAddresses, ObservedNode, ObservedPeerNode, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::{NodeAddresses, ObservedNode, ObservedPeerNode};
 use machine_plan::render::{REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
 

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use machine_plan::observed::{PendingStaticPod, Probe};
-use machine_plan::stages::POD_CREATION_TIMEOUT;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::PendingStaticPod;
+use machine_plan::reconcile::stages::POD_CREATION_TIMEOUT;
 
 use super::cri::sandboxes::ReadySandbox;
 use super::cri::{CONTAINERD_SOCKET, CriClient};

@@ -7,8 +7,8 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use machine_plan::files::RenderedFile;
 use machine_plan::render::STATIC_POD_DIR;
+use machine_plan::render::files::RenderedFile;
 
 pub(crate) const STATIC_POD_NAMES: [&str; 4] = [
     "etcd",

@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

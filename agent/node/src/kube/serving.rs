@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use data_encoding::BASE64;
 use futures_util::{Stream, StreamExt, stream};
-use machine_plan::action::Action;
-use machine_plan::observed::Probe;
-use machine_plan::serving::{KUBELET_SERVING_SIGNER, KubeletServingCsr};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::observed::KubeletServingCsr;
+use machine_plan::reconcile::serving::KUBELET_SERVING_SIGNER;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use machine_plan::observed::ObservedPeerNode;
-use machine_plan::serving::KubeletServingCsr;
+use machine_plan::reconcile::observed::KubeletServingCsr;
+use machine_plan::reconcile::observed::ObservedPeerNode;
 
 /// An object that the watch cache can index by name.
 pub trait NamedObject: Clone + PartialEq {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine_plan::trial_rules::{TrialCheckResult, TrialTimeouts};
+use machine_plan::health::trial_rules::{TrialCheckResult, TrialTimeouts};
 
 use super::RespondingPeers;
 use super::entry::{ActivationMode, ConfigEntry, GenerationState};

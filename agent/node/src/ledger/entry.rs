@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use machine_config::ConfigBundle;
 use machine_pki::Secret;
-use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
+use machine_plan::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

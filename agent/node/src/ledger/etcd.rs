@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind, RecoverySource};
+use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind, RecoverySource};
 
 use super::{ClockReading, LedgerError};
 use crate::durable;

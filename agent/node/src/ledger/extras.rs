@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use machine_plan::extra_settings::ExtraSettingsHistory;
+use machine_plan::reconcile::extra_settings::ExtraSettingsHistory;
 
 use super::LedgerError;
 

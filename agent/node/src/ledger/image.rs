@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use machine_config::{KubernetesVersion, MachineConfig, minor_upgrade_problems};
-use machine_plan::minor_versions::{
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::reconcile::observed::ObservedVersionPins;
+use machine_plan::upgrade::minor_versions::{
     KubernetesVersionMismatch, OsImageVersions, PinnedVersions, VersionedComponent,
 };
-use machine_plan::observed::ObservedVersionPins;
-use machine_plan::release::OsVersion;
 use serde::{Deserialize, Serialize};
 
 use super::{Inner, Ledger, LedgerError};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use machine_config::{ClusterSecrets, ConfigBundle};
-use machine_plan::key_rotation::{KeyRotationError, KeyRotationState};
+use machine_plan::pki::key_rotation::{KeyRotationError, KeyRotationState};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 

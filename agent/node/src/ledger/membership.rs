@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use machine_plan::membership::EtcdMembershipRecord;
+use machine_plan::etcd::membership::EtcdMembershipRecord;
 
 use super::{LedgerError, io_error};
 use crate::durable;

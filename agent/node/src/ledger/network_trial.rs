@@ -11,7 +11,7 @@ use crate::durable;
 const VERSION: u32 = 1;
 
 /// Which peers respond to this machine: an IPv4 gateway, an IPv6 gateway and a control plane.
-pub type RespondingPeers = machine_plan::boot_entries::GatewayAndPeerReachability;
+pub type RespondingPeers = machine_plan::health::snapshot::GatewayAndPeerReachability;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
-use machine_plan::membership::EtcdMembershipRecord;
+use machine_plan::etcd::membership::EtcdMembershipRecord;
+use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind};
 
 use super::{ExtraSettingsHistory, Ledger, LedgerError, control_planes, etcd, extras, membership};
 

@@ -350,7 +350,7 @@ fn stored_etcd_membership_round_trips_and_a_damaged_file_is_an_error() {
     let stored = ledger.etcd_membership().unwrap().unwrap();
     assert_eq!(
         stored.id,
-        machine_plan::membership::MemberId(0x8e9e_05c5_2164_694d)
+        machine_plan::etcd::membership::MemberId(0x8e9e_05c5_2164_694d)
     );
     ledger.store_etcd_membership(&stored).unwrap();
     assert_eq!(std::fs::read_to_string(&path).unwrap(), text);

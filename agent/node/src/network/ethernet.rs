@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use machine_config::{EthernetSettings, InterfaceSelector};
-use machine_plan::ethernet::{
+use machine_plan::network::ethernet::{
     EthernetInterface, OriginalNicValues, configured_values, reason_not_in_effect,
 };
 use machine_plan::render::ETHERNET_SETTINGS_FILE;

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use machine_plan::observed::KubeProxyRemnants;
+use machine_plan::reconcile::observed::KubeProxyRemnants;
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, sendto, socket_with,

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
-use machine_plan::action::Action;
-use machine_plan::drain::DrainLimits;
+use machine_plan::kube::drain::DrainLimits;
+use machine_plan::reconcile::action::Action;
 use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, STATIC_POD_DIR};
 
 use crate::host::image;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use machine_config::MachineConfig;
-use machine_plan::observed::{ObservedNode, ObservedPeerNode, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::{ObservedNode, ObservedPeerNode};
 
 use crate::kube::access::cluster_access;
 use crate::kube::{ClusterAccess, KubeApi};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use machine_plan::backup::{
+use machine_plan::etcd::backup::{
     BackupFailure, BackupRunResult, LatestBackupRuns, ObservedBackupRecord, ObservedBackups,
 };
-use machine_plan::membership::MemberId;
-use machine_plan::minor_versions::{PreUpgradeBackupState, pre_upgrade_backup_state};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::MemberId;
+use machine_plan::health::probe::Probe;
+use machine_plan::upgrade::minor_versions::{PreUpgradeBackupState, pre_upgrade_backup_state};
 
 use crate::etcd::backup::folder::BackupDirectory;
 use crate::etcd::backup::job::{BackupHelperProcess, BackupJob};

@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use machine_config::MachineConfig;
-use machine_plan::action::Action;
-use machine_plan::desired::DesiredState;
-use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
-use machine_plan::membership::EtcdMember;
-use machine_plan::observed::{EtcdRestoreProgress, Probe};
+use machine_plan::etcd::membership::EtcdMember;
+use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::EtcdRestoreProgress;
 
 use crate::etcd::LOOPBACK_ADDRESSES;
 use crate::etcd::cluster::{MembersReport, MembersToQuery, stored_peer_addresses};

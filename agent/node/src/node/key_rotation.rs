@@ -2,12 +2,12 @@
 //! current rotation pass. Files on disk prove nothing, because most components read them only at startup.
 
 use machine_config::RotationScope;
-use machine_plan::desired::DesiredState;
-use machine_plan::key_rotation::keys_in_use_digest;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::pki::key_rotation::keys_in_use_digest;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::verdict::{ReconcilePlan, Verdict};
 use machine_plan::render::LEADER_ELECTED_COMPONENTS;
-use machine_plan::stages::Stage;
-use machine_plan::verdict::{ReconcilePlan, Verdict};
 
 use crate::Node;
 use crate::kube::{pods, retire};

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use machine_config::removed_apis;
-use machine_plan::desired::DesiredState;
-use machine_plan::minor_versions::{VersionedComponent, parse_minor_version, skew};
-use machine_plan::observed::ObservedState;
+use machine_plan::formats::minor_version::parse_minor_version;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::ObservedState;
 use machine_plan::render::LEADER_ELECTED_COMPONENTS;
+use machine_plan::upgrade::minor_versions::{VersionedComponent, skew};
 use serde_json::Value;
 
 use crate::Node;

@@ -5,9 +5,9 @@ mod etcd;
 mod host;
 mod kube;
 
-use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::observed::{ObservedOperations, ObservedState};
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::{ObservedOperations, ObservedState};
 
 use crate::ledger::{BootstrapState, ConfigEntry};
 use crate::network::interfaces;

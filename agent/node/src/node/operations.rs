@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::observed::{PendingOperation, StoppedControlPlanePods};
+use machine_plan::operation::{MachineOperation, MachineOperationKind};
+use machine_plan::reconcile::observed::{PendingOperation, StoppedControlPlanePods};
 
 use crate::kube::drain::DrainSession;
 use crate::{EventSink, NodeError, durable, files};

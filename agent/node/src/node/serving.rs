@@ -1,7 +1,7 @@
 //! Watches and approves the kubelets' requests for serving certificates.
 
 use futures_util::Stream;
-use machine_plan::action::Action;
+use machine_plan::reconcile::action::Action;
 
 use crate::kube::KubeError;
 use crate::ledger::ConfigEntry;

@@ -13,10 +13,11 @@ use machine_pki::{
     CaKind, CertificateAuthority, Secret, inspect_certificate, is_issued_by,
     key_matches_certificate,
 };
-use machine_plan::digest::digest;
-use machine_plan::observed::{ObservedLeafCertificate, Probe};
+use machine_plan::formats::digest::digest;
+use machine_plan::formats::yaml;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::ObservedLeafCertificate;
 use machine_plan::render::{self, LeafLocation, LeafSpec};
-use machine_plan::yaml;
 use serde_json::Value;
 
 use crate::durable;

@@ -12,11 +12,11 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use machine_config::{DataVolume, DiskSelector, MachineConfig};
-use machine_plan::config_change::{ConfigConflict, check_encryption_is_kept};
-use machine_plan::disks::Disk;
-use machine_plan::layout::{PENDING_WIPE_NAME, SystemVolume};
-use machine_plan::mirror::selection::choose_second_disk;
+use machine_plan::reconcile::config_change::{ConfigConflict, check_encryption_is_kept};
 use machine_plan::render::ETCD_DATA_DIR;
+use machine_plan::storage::disks::Disk;
+use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
+use machine_plan::storage::mirror::selection::choose_second_disk;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use machine_pki::Secret;
-use machine_plan::encryption::UnlockedBy;
-use machine_plan::layout::SystemVolume;
+use machine_plan::storage::encryption::UnlockedBy;
+use machine_plan::storage::layout::SystemVolume;
 
 use crate::boot;
 use crate::host::console::ConsoleInput;

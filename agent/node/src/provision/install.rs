@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::{DiskSelector, MachineConfig};
-use machine_plan::disks::{self as plan, Disk, DiskSelectionError};
-use machine_plan::mirror::selection::choose_mirrored_disks;
+use machine_plan::storage::disks::{self as plan, Disk, DiskSelectionError};
+use machine_plan::storage::mirror::selection::choose_mirrored_disks;
 use tokio::sync::watch;
 
 use crate::EventSink;

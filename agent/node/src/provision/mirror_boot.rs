@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use machine_plan::disks::Disk;
-use machine_plan::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume};
-use machine_plan::mirror::assembly::{
+use machine_plan::storage::disks::Disk;
+use machine_plan::storage::layout::{ESP_NAME, PENDING_WIPE_NAME, SystemVolume};
+use machine_plan::storage::mirror::assembly::{
     MAX_REBOOTS_TO_UP_TO_DATE_DISK, RaidAssemblyPlan, plan_assembly, record_with_only_this_disk,
 };
 

@@ -13,9 +13,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use machine_config::MachineConfig;
-use machine_plan::layout::{PENDING_WIPE_NAME, SystemVolume};
+use machine_plan::provision::reset::{ExtraWipeTargets, StorageInventory};
 use machine_plan::render::ETCD_DATA_DIR;
-use machine_plan::reset::{ExtraWipeTargets, StorageInventory};
+use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::host::systemd::Systemd;

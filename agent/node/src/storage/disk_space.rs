@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use machine_plan::observed::{FileSystemSpace, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::storage::disk_space::FileSystemSpace;
 
 /// The mount points to check: the state partition, the etcd partition if there is one, and the two
 /// in-memory file systems that pods are most likely to fill.

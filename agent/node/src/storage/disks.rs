@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use machine_config::DiskSelector;
-use machine_plan::disks::{DISK_IN_USE_REASON, Disk, DiskContents, DiskPartition};
+use machine_plan::storage::disks::{DISK_IN_USE_REASON, Disk, DiskContents, DiskPartition};
 use serde::Deserialize;
 
 use crate::host::programs;

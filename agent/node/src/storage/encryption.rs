@@ -1,4 +1,4 @@
-//! Adapters for LUKS2 volumes. `machine_plan::encryption` decides how their key slots change.
+//! Adapters for LUKS2 volumes. `machine_plan::storage::encryption` decides how their key slots change.
 //!
 //! `luks` runs `cryptsetup` and `systemd-cryptenroll`, `unlock` opens a volume at boot, and `monitor`
 //! is the `machined-disk-keys.service` that keeps both keys working. The agent may not open disks,
@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use machine_config::MachineRecoveryKey;
 use machine_pki::{RecoveryKey, Secret};
-use machine_plan::encryption::UnlockedBy;
-use machine_plan::layout::SystemVolume;
 use machine_plan::render::RECOVERY_KEY_FILE;
+use machine_plan::storage::encryption::UnlockedBy;
+use machine_plan::storage::layout::SystemVolume;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Creates the etcd and state volumes in a [`DiskLayout`](machine_plan::layout::DiskLayout), and
+//! Creates the etcd and state volumes in a [`DiskLayout`](machine_plan::storage::layout::DiskLayout), and
 //! gives access to their block devices. Install, reset and reinstall all go through this module.
 
 use std::fs::OpenOptions;
@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::MachineRecoveryKey;
-use machine_plan::disks::Disk;
-use machine_plan::layout::{
+use machine_plan::storage::disks::Disk;
+use machine_plan::storage::layout::{
     ESP_NAME, PENDING_WIPE_NAME, SystemVolume, mirrored_etcd_and_state_extents,
 };
-use machine_plan::mirror::MirrorId;
+use machine_plan::storage::mirror::MirrorId;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Adapters for a mirrored system disk. `machine_plan::mirror` makes the decisions.
+//! Adapters for a mirrored system disk. `machine_plan::storage::mirror` makes the decisions.
 //!
 //! `assembly` starts the arrays, `monitor` is the `machined-mirror.service` that rebuilds them, and
 //! this module is the agent's interface to that service.
@@ -10,7 +10,7 @@ mod record;
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::mirror::status::MirrorStatus;
+use machine_plan::storage::mirror::status::MirrorStatus;
 use serde::de::DeserializeOwned;
 
 use crate::conditions::{Condition, ConditionKind};

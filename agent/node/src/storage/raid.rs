@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_plan::layout::SystemVolume;
-use machine_plan::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
-use machine_plan::mirror::superblock::{MdSuperblock, SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET};
+use machine_plan::storage::layout::SystemVolume;
+use machine_plan::storage::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
+use machine_plan::storage::mirror::superblock::{
+    MdSuperblock, SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET,
+};
 
 use crate::host::programs;
 use crate::storage::disks;
@@ -209,7 +211,7 @@ pub async fn read_superblock(partition: &str) -> Option<MdSuperblock> {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::mirror::status::ArrayState;
+    use machine_plan::storage::mirror::status::ArrayState;
 
     use super::*;
     use crate::durable::steps::write_without_sync;

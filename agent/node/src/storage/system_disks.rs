@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use machine_plan::layout::{DiskLayout, SystemVolume};
-use machine_plan::mirror::status::RaidMemberState;
+use machine_plan::storage::layout::{DiskLayout, SystemVolume};
+use machine_plan::storage::mirror::status::RaidMemberState;
 
 use crate::paths::{ENCRYPTION_RUNTIME_DIR, MIRROR_RUNTIME_DIR};
 use crate::storage::{disks, raid};

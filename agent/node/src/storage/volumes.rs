@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use machine_config::DataVolume;
-use machine_plan::disks::{
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::ObservedUnit;
+use machine_plan::render::{ETCD_DATA_DIR, VOLUMES_FILE};
+use machine_plan::storage::disks::{
     Disk, VolumeLocation, any_disk_matches, locate_encrypted_volume, locate_volume,
 };
-use machine_plan::layout::SystemVolume;
-use machine_plan::observed::{ObservedUnit, Probe};
-use machine_plan::render::{ETCD_DATA_DIR, VOLUMES_FILE};
+use machine_plan::storage::layout::SystemVolume;
 use rustix::fs::{major, minor};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 

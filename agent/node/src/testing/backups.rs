@@ -1,6 +1,6 @@
 //! Fake etcd backups for tests that do not run etcd.
 
-use machine_plan::backup::backup_name;
+use machine_plan::etcd::backup::backup_name;
 
 use crate::durable;
 use crate::etcd::backup::folder::{BackupDirectory, BackupMetadata};

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::ConfigBundle;
 use machine_pki::Secret;
-use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::files::RenderedFile;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::render::files::RenderedFile;
 use machine_plan::render::{BOOTSTRAP_TOKEN_LIFETIME, LeafLocation, super_admin_kubeconfig_path};
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use data_encoding::BASE64;
-use machine_plan::digest::digest;
+use machine_plan::formats::digest::digest;
 use machined_proto::v1::ExtensionHeader;
 use serde_json::json;
 

@@ -6,7 +6,7 @@ mod real;
 use std::path::Path;
 use std::sync::Arc;
 
-use machine_plan::membership::MemberId;
+use machine_plan::etcd::membership::MemberId;
 
 use crate::ledger::{BootstrapState, Ledger};
 use crate::testing::{Scratch, kubernetes_version};

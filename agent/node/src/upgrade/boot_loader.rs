@@ -1,4 +1,4 @@
-//! Reads and writes boot entries on the EFI system partition (see `machine_plan::boot_entries`).
+//! Reads and writes boot entries on the EFI system partition (see `machine_plan::upgrade::boot_entries`).
 //!
 //! FAT has no atomic operations. An entry is therefore either written as a new file, or renamed in
 //! place to a name of the same length. A power failure during a rename can leave both names
@@ -12,7 +12,7 @@ pub mod signers;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootEntryStatus};
 
 use crate::durable;
 
@@ -152,7 +152,8 @@ pub fn remove_legacy_entries(root: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::boot_entries::{BootTarget, GatewayAndPeerReachability};
+    use machine_plan::health::snapshot::GatewayAndPeerReachability;
+    use machine_plan::upgrade::boot_entries::BootTarget;
 
     use super::*;
 

@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use machine_plan::boot_entries::{self, BootEntry, BootTarget};
 use machine_plan::extensions::{
     DEFAULT_SET_FILE, ExtensionSet, ExtensionState, ExtensionTrial, WorkingSet,
     describe_incompatibility,
 };
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::health::snapshot::HealthSnapshot;
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootTarget};
 
 use crate::extensions::{self, ExtensionStore, RebootRequest, TrustedKeys};
 use crate::host::{cmdline, firmware, hardware_watchdog, image};

@@ -6,10 +6,11 @@
 use std::path::Path;
 
 use anyhow::{bail, ensure};
-use machine_plan::boot_entries::{
-    self, BootEntry, BootTarget, CONFIG_KERNEL_ARGS_SEPARATOR, GatewayAndPeerReachability,
-};
+use machine_plan::health::snapshot::GatewayAndPeerReachability;
 use machine_plan::render::KERNEL_CMDLINE_FILE;
+use machine_plan::upgrade::boot_entries::{
+    self, BootEntry, BootTarget, CONFIG_KERNEL_ARGS_SEPARATOR,
+};
 
 use crate::host::cmdline;
 use crate::host::firmware;

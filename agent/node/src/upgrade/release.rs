@@ -11,12 +11,13 @@ mod write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use machine_plan::boot_entries::{self, BootEntry, BootTarget};
-use machine_plan::layout::DiskLayout;
-use machine_plan::minor_versions::BundledMinorVersions;
-use machine_plan::reinstall::RecordedOsVersions;
-use machine_plan::release::{LastUpgradeTrial, OsSlots, OsVersion, ReleaseManifest, RollbackError};
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::health::snapshot::HealthSnapshot;
+use machine_plan::provision::reinstall::RecordedOsVersions;
+use machine_plan::storage::layout::DiskLayout;
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootTarget};
+use machine_plan::upgrade::minor_versions::BundledMinorVersions;
+use machine_plan::upgrade::release::{LastUpgradeTrial, OsSlots, ReleaseManifest, RollbackError};
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
@@ -520,7 +521,7 @@ mod tests {
                 &BootEntry::new_trial_entry(
                     &all(),
                     target,
-                    boot_entries::GatewayAndPeerReachability::default(),
+                    machine_plan::health::snapshot::GatewayAndPeerReachability::default(),
                 ),
             )
             .unwrap();

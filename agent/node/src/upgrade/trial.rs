@@ -11,10 +11,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
-use machine_plan::release::OsVersion;
-pub use machine_plan::trial::TrialOutcome;
-use machine_plan::trial::{HealthSnapshot, TrialProgress, health_check_for_trial_boot};
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::health::snapshot::HealthSnapshot;
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootEntryStatus};
+pub use machine_plan::upgrade::trial::TrialOutcome;
+use machine_plan::upgrade::trial::{TrialProgress, health_check_for_trial_boot};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::early_failure::fail_trial_without_state;
@@ -470,7 +471,7 @@ mod tests {
         let next = BootEntry::new_trial_entry(
             &[],
             target,
-            boot_entries::GatewayAndPeerReachability::default(),
+            machine_plan::health::snapshot::GatewayAndPeerReachability::default(),
         );
         let lost = TrialRecord::for_boot_entry(Some(kept.clone()), &next);
         assert_eq!(

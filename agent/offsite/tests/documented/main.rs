@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use machine_plan::backup::backup_name;
+use machine_plan::etcd::backup::backup_name;
 use serde_json::{Value, json};
 use server::{Bucket, Server};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{ExtensionSet, RuntimeHandler};
-use crate::trial::HealthSnapshot;
+use crate::health::snapshot::HealthSnapshot;
 
 /// One build of an extension in a machine's store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

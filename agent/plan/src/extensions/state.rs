@@ -6,7 +6,7 @@ use super::{
     ActivationReport, ExtensionSet, ExtensionTrial, MissingExtensions, RuntimeHandler,
     StoredExtension, WorkingSet, choose_builds,
 };
-use crate::release::OsVersion;
+use crate::formats::os_version::OsVersion;
 
 /// Everything that a machine knows about its extensions.
 #[derive(Debug, Clone, Default)]

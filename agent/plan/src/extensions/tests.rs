@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::*;
-use crate::boot_entries::{BootEntry, BootTarget, GatewayAndPeerReachability};
-use crate::release::OsVersion;
-use crate::trial::{
-    AGENT_UNIT, HealthSample, HealthSnapshot, TrialProgress, health_check_for_trial_boot,
-};
-use crate::trial_rules::TrialResult;
+use crate::formats::os_version::OsVersion;
+use crate::health::snapshot::GatewayAndPeerReachability;
+use crate::health::snapshot::HealthSnapshot;
+use crate::health::trial_rules::TrialResult;
+use crate::upgrade::boot_entries::{BootEntry, BootTarget};
+use crate::upgrade::trial::{AGENT_UNIT, HealthSample, TrialProgress, health_check_for_trial_boot};
 
 const OLD: &str = "0000000000000001";
 const NEW: &str = "0000000000000002";
@@ -267,7 +267,7 @@ fn trial_result(before: &ExtensionHealth, after: ExtensionHealth) -> TrialResult
     let units = [AGENT_UNIT.to_owned()].into();
     let snapshot = HealthSnapshot {
         units,
-        healthy: Some([crate::trial::MACHINE_API_CHECK_NAME.to_owned()].into()),
+        healthy: Some([crate::upgrade::trial::MACHINE_API_CHECK_NAME.to_owned()].into()),
         extensions: before.passing.clone(),
         ..HealthSnapshot::default()
     };

@@ -4,7 +4,7 @@ use machine_config::{CaCertAndOptionalKey, ClusterSecrets, MachineConfig, Role};
 
 use super::kubeconfig::bootstrap_kubeconfig;
 use super::{PKI_DIR, kube_api_url_for_node};
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The path of the kubeconfig with which a worker's kubelet requests its first certificate.
 pub const BOOTSTRAP_KUBECONFIG_PATH: &str = "/etc/kubernetes/bootstrap-kubelet.conf";

@@ -5,7 +5,7 @@ use machine_config::MachineConfig;
 use machine_pki::Secret;
 use serde_json::{Value, json};
 
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The directory of the CNI plugins in the OS image.
 pub(super) const CNI_BIN_DIR: &str = "/usr/lib/cni";

@@ -12,7 +12,7 @@ use toml::Table;
 use super::cni::{ADDON_CNI_BIN_DIR, CNI_BIN_DIR, CNI_CONFIG_DIR};
 use super::egress;
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 const CONFIG_PATH: &str = "/etc/containerd/config.toml";
 /// The directory of the `hosts.toml` files. containerd reads them at each pull, so a change needs

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use machine_config::{ComponentImageSource, MachineConfig};
 
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The directory of the per-machine Corefile fragment that CoreDNS imports.
 pub(crate) const DNS_FORWARD_DIR: &str = "/etc/kubernetes/dns";

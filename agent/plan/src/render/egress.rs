@@ -9,9 +9,9 @@ use machine_pki::Secret;
 use serde_json::{Map, Value, json};
 
 use super::firewall::node_subnets;
-use crate::digest::digest;
 use crate::facts::HostFacts;
-use crate::files::{FileContent, RenderedFile};
+use crate::formats::digest::digest;
+use crate::render::files::{FileContent, RenderedFile};
 
 /// The environment file of containerd's systemd unit.
 const CONTAINERD_ENV_FILE: &str = "/etc/containerd/proxy.env";

@@ -5,7 +5,7 @@ use machine_pki::Secret;
 use sha2::{Digest, Sha256};
 
 use super::static_pods::pki_path;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The provider without encryption, which reads Secrets that were written before the cluster had a
 /// key.

@@ -12,7 +12,7 @@ use super::pod::{HostMounts, Probes, StaticPodSpec};
 use super::static_pods::{loopback_ip, pki_path, url_from_ip_and_port};
 use super::{gates, images, join};
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The path of etcd's data directory.
 pub const ETCD_DATA_DIR: &str = "/var/lib/etcd";

@@ -13,7 +13,7 @@ use super::args::last_value;
 use super::keepalived::{UNFORWARDED_TTL, vrrp_peers};
 use super::{API_SERVER_PORT, join};
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 const RULES_FILE: &str = "/etc/nftables.d/machined.nft";
 

@@ -7,7 +7,7 @@ use machine_config::MachineConfig;
 
 use super::{API_SERVER_PORT, PKI_DIR};
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 const CONFIG_PATH: &str = "/etc/haproxy/haproxy.cfg";
 

@@ -3,7 +3,7 @@
 
 use machine_config::MachineConfig;
 
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The file with the config's udev rules.
 pub const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/90-machined.rules";

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use machine_config::{MachineConfig, NetworkSettings, ProxyMode};
 
 use super::{hardware, network, syslog, volumes};
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The modprobe config with the kernel module parameters. They apply no matter what loads the
 /// module.

@@ -6,6 +6,7 @@ use machine_config::{
 };
 
 use super::gates;
+use crate::upgrade::minor_versions::DEFAULT_EMBEDDED_ETCD_MINOR;
 
 /// The directory of the Kubernetes binaries in the OS image.
 pub const EMBEDDED_KUBERNETES_BIN_DIR: &str = "/usr/lib/kubernetes/bin";
@@ -32,10 +33,6 @@ const KUBEADM_IMAGE_TAGS: [(u16, &str, &str); 17] = [
     (36, "3.6.8-0", "v1.14.2"),
     (37, "3.7.0-0", "v1.14.6"),
 ];
-
-/// The etcd 3 minor version that an OS image is assumed to bundle if it specifies none, regardless
-/// of its Kubernetes version.
-pub const DEFAULT_EMBEDDED_ETCD_MINOR: u16 = 7;
 
 /// Returns the directory of this Kubernetes version's binaries, or `None` if it is the image's
 /// newest version.

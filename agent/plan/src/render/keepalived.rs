@@ -8,7 +8,7 @@ use machine_config::{MachineConfig, VirtualIp};
 
 use super::API_SERVER_PORT;
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 const CONFIG_PATH: &str = "/etc/keepalived/keepalived.conf";
 /// The environment file of the unit that watches the API server's readiness. See `machined readyz`.

@@ -12,9 +12,9 @@ use super::image_gc::default_maximum_image_age;
 use super::marks::{kubelet_may_set_label, registration_taints};
 use super::static_pods::{CIPHER_SUITES, FLEXVOLUME_DIR, is_dual_stack};
 use super::{PKI_DIR, STATIC_POD_DIR, egress, gates, join, to_yaml};
-use crate::address::choose_dual_stack_ip;
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::network::address::choose_dual_stack_ip;
+use crate::render::files::RenderedFile;
 
 const CONFIG_PATH: &str = "/var/lib/kubelet/config.yaml";
 const FLAGS_PATH: &str = "/var/lib/kubelet/kubeadm-flags.env";

@@ -3,7 +3,7 @@
 use machine_config::{Interface, InterfaceSelector, NetworkSettings, VirtualLink};
 
 use super::network::{push_key_value, push_section_header};
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The parts of a `.netdev` file's path before and after the interface name.
 const NETDEV_PATH_PARTS: [&str; 2] = ["/etc/systemd/network/10-machined-", ".netdev"];

@@ -13,6 +13,7 @@ mod egress;
 mod encryption;
 mod etcd;
 mod etcd_flags;
+pub mod files;
 mod firewall;
 pub mod gates;
 mod haproxy;
@@ -65,8 +66,7 @@ pub use host::host_files;
 pub(crate) use host::host_files_with_network;
 pub(crate) use host::{MODULE_PARAMETERS_FILE, kernel_modules_to_load, sysctl_names};
 pub use images::{
-    DEFAULT_EMBEDDED_ETCD_MINOR, EMBEDDED_KUBERNETES_BIN_DIR, etcd_bin_dir_unless_newest,
-    etcd_path_env_line, etcd_version,
+    EMBEDDED_KUBERNETES_BIN_DIR, etcd_bin_dir_unless_newest, etcd_path_env_line, etcd_version,
 };
 pub use keepalived::{READYZ_ENV_FILE, READYZ_RESULT_FILE, keepalived_files};
 pub use kubeconfig::{bootstrap_kubeconfig, client_cert_kubeconfig};
@@ -82,14 +82,13 @@ pub use marks::{
     REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION, desired_node_metadata,
 };
 pub use network::network_files;
-pub(crate) use objects::rfc3339;
 pub use objects::{
     AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,
     CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, EarlierConfig, InvalidTokenError,
     ManifestError, ObjectRemovedFromConfig, TOKEN_SECRET_TYPE, TOKEN_USAGES, UserEditableObject,
-    decide_apply, find_manifest_config_key, is_token_id, kubeadm_cluster_objects,
-    kubeadm_join_command, object_key, objects_removed_from_config, parse_user_manifests,
-    token_secret_name, unwanted_addon_objects, user_editable_objects,
+    decide_apply, find_manifest_config_key, format_kind_and_name, is_token_id,
+    kubeadm_cluster_objects, kubeadm_join_command, object_key, objects_removed_from_config,
+    parse_user_manifests, token_secret_name, unwanted_addon_objects, user_editable_objects,
 };
 pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use machine_config::{Interface, InterfaceSelector, NetworkSettings};
 
 use super::{join, links};
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// Renders one `.network` file per interface, plus the DNS and NTP settings if the config has any.
 #[must_use]

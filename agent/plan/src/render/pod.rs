@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::gates;
 use super::images::ImageAndBinary;
 use super::yaml::to_yaml;
-use crate::files::{FileContent, RenderedFile};
+use crate::render::files::{FileContent, RenderedFile};
 
 /// The directory from which kubelet reads static pod manifests.
 pub const STATIC_POD_DIR: &str = "/etc/kubernetes/manifests";

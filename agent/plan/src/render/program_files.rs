@@ -7,7 +7,7 @@ use machine_config::{COMPONENT_FILES_DIR, ComponentSettings, HostVolume, Machine
 use sha2::{Digest, Sha256};
 
 use super::KUBERNETES_DIR;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// Returns the host directory of a component's files. Its name includes a digest of their names and
 /// contents.

@@ -12,7 +12,7 @@ use super::etcd::{
 use super::pod::{HostMounts, Probes, StaticPodSpec, probe_host_for_bind_address};
 use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, egress, gates, images, join, program_files};
 use crate::facts::HostFacts;
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The directory in which the controller manager and the kubelet look for FlexVolume drivers.
 /// kubeadm's default is under `/usr`, which is read-only on this OS.

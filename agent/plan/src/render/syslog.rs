@@ -7,7 +7,7 @@
 
 use machine_config::{MachineConfig, SyslogSettings};
 
-use crate::files::RenderedFile;
+use crate::render::files::RenderedFile;
 
 /// The paths of the syslog files: systemd-netlogd's config, the relay's server settings, and the CA
 /// certificate that the relay trusts.

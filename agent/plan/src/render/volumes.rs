@@ -3,8 +3,8 @@
 use machine_config::{ClusterSecrets, MachineConfig};
 use machine_pki::Secret;
 
-use crate::files::RenderedFile;
-use crate::mirror::rebuild::RebuildDiskSelectors;
+use crate::render::files::RenderedFile;
+use crate::storage::mirror::rebuild::RebuildDiskSelectors;
 
 /// The file from which the mount unit reads the list of data volumes.
 pub const VOLUMES_FILE: &str = "/etc/machined/volumes.json";

@@ -2,8 +2,9 @@
 //! command.
 
 use super::RolloutStep;
-use super::record::{MachineUpgradeState, Rollout, RolloutPhase, summarize_names};
-use crate::key_rotation::RotationPass;
+use super::record::{MachineUpgradeState, Rollout, summarize_names};
+use crate::formats::api_states::RolloutPhase;
+use crate::pki::key_rotation::RotationPass;
 
 /// An operator's command to an existing rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::record::summarize_names;
-use crate::minor_versions::{
+use crate::upgrade::minor_versions::{
     BundledMinorVersions, MinorUpgrade, MinorVersionStatus, VersionedComponent,
 };
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use machine_config::Role;
 
 use super::{ExtensionReport, MachineProgress, MachineUpgradeState, Rollout, RotationReport};
-use crate::minor_versions::MinorVersionStatus;
-use crate::release::OsVersion;
-use crate::stages::Stage;
+use crate::formats::os_version::OsVersion;
+use crate::reconcile::stage::Stage;
+use crate::upgrade::minor_versions::MinorVersionStatus;
 
 /// The stages that must be settled for a rollout to consider a machine healthy. Other stages, such
 /// as backups, do not delay a rollout.

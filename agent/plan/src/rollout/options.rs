@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{MaintenanceWindow, RolloutGate};
 
-use crate::drain::DrainLimits;
-use crate::machine_operation::is_zero;
+use crate::kube::drain::DrainLimits;
+use crate::operation::is_zero;
 use std::time::Duration;
 
 const SECONDS_PER_DAY: u32 = 86_400;

@@ -9,10 +9,10 @@ use machine_config::RotationScope;
 use super::observation::RolloutObservation;
 use super::progress::{self, ProgressContext, ProgressEvent};
 use super::record::{
-    MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, RolloutPhase, summarize_names,
-    truncate_note,
+    MachineProgress, MachineUpgradeState, RollbackRecord, Rollout, summarize_names, truncate_note,
 };
 use super::{RolloutStep, RotationStep};
+use crate::formats::api_states::RolloutPhase;
 
 /// The maximum number of machines on which the release is staged at the same time.
 const MAX_CONCURRENT_PREPARES: usize = 4;

@@ -6,9 +6,9 @@ use super::observation::{MachineStatusReport, RequestOutcome};
 use super::record::{ElapsedTimeAndRetries, MachineProgress, MachineUpgradeState};
 use super::step::StepStatus;
 use super::{RolloutEffect, RolloutExtensions, RolloutSettings, RolloutStep};
-use crate::minor_versions::MinorUpgrade;
-use crate::release::OsVersion;
-use crate::stable_text::pods_left_in_drain;
+use crate::formats::os_version::OsVersion;
+use crate::formats::stable_text::pods_left_in_drain;
+use crate::upgrade::minor_versions::MinorUpgrade;
 
 /// How many attempts to prepare a machine may fail before the rollout marks the machine as failed.
 const MAX_PREPARE_ATTEMPTS: u8 = 5;

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::{ListedMachine, MachineAndNodeList};
 use super::{RolloutExtensions, RolloutSettings, RolloutStep};
-use crate::release::OsVersion;
+use crate::formats::api_states::RolloutPhase;
+use crate::formats::os_version::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
 /// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades,
@@ -74,29 +75,6 @@ pub struct Rollout {
     /// and upgrades them earlier, which is also safe, so it needs no new format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) workers_reboot_once: bool,
-}
-
-/// The overall state of a rollout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RolloutPhase {
-    /// Machines are being prepared or upgraded.
-    Running,
-    /// The next machine cannot start, because a gate is closed or a control plane or etcd machine
-    /// is unhealthy.
-    Held,
-    /// The next machine cannot start until a maintenance window opens.
-    OutsideHours,
-    /// Only unreachable or unhealthy workers remain. Each is upgraded when it becomes healthy.
-    Waiting,
-    /// An operator paused the rollout.
-    Paused,
-    /// The rollout stopped because a machine failed.
-    Stopped,
-    /// An operator ended the rollout permanently.
-    Aborted,
-    /// Every machine was upgraded or skipped.
-    Done,
 }
 
 /// A record that a machine rolled back from an OS version.
@@ -188,21 +166,6 @@ pub(super) struct ElapsedTimeAndRetries {
     pub well_ms: Option<u64>,
     /// The number of failed attempts to prepare the machine.
     pub tries: u8,
-}
-
-impl RolloutPhase {
-    /// Whether the rollout makes progress in this phase without an operator's action.
-    pub const fn continues_automatically(self) -> bool {
-        matches!(
-            self,
-            Self::Running | Self::Held | Self::OutsideHours | Self::Waiting
-        )
-    }
-
-    /// Whether the rollout has ended, so that no more machines will start upgrading.
-    pub const fn has_ended(self) -> bool {
-        matches!(self, Self::Aborted | Self::Done)
-    }
 }
 
 impl MachineUpgradeState {

@@ -14,7 +14,7 @@ use super::observation::{MachineAndNodeList, MachineStatusReport};
 use super::record::{MachineUpgradeState, Rollout, summarize_names, truncate_note};
 use super::step::StepStatus;
 use super::{PreflightReply, RolloutRequest, RolloutStep, TrialBootState};
-use crate::key_rotation::{RotationApproval, RotationPass};
+use crate::pki::key_rotation::{RotationApproval, RotationPass};
 
 /// One pass of the rotation of one scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

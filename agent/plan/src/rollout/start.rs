@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 
 use super::minor_steps::ReportedMinors;
-use super::record::{
-    MAX_MACHINES, MachineUpgradeState, Rollout, RolloutPhase, summarize_names, truncate_note,
-};
+use super::record::{MAX_MACHINES, MachineUpgradeState, Rollout, summarize_names, truncate_note};
 use super::{
     ExtensionStep, MachineAndNodeList, MachineStatusReport, RolloutExtensions, RolloutSettings,
     RolloutStep, TargetMinorVersions,
 };
-use crate::minor_versions::VersionedComponent;
-use crate::release::OsVersion;
+use crate::formats::api_states::RolloutPhase;
+use crate::formats::os_version::OsVersion;
+use crate::upgrade::minor_versions::VersionedComponent;
 
 /// The maximum number of preflight failures that are accepted from one machine. Real machines
 /// report fewer.

@@ -14,8 +14,8 @@ use super::extensions::{ExtensionStep, RolloutExtensions};
 use super::observation::{MachineStatusReport, OperationInProgress};
 use super::record::{MachineProgress, MachineUpgradeState, Rollout};
 use super::rotation::RotationStep;
-use crate::minor_versions::{MinorUpgrade, VersionedComponent};
-use crate::release::OsVersion;
+use crate::formats::os_version::OsVersion;
+use crate::upgrade::minor_versions::{MinorUpgrade, VersionedComponent};
 
 /// One change that a rollout makes to every machine before it starts the next change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ mod rotation;
 mod world;
 
 use super::*;
+use crate::formats::api_states::RolloutPhase;
 use machine::{InjectedFailure, SimulatedState, new_version, old_version};
 use world::{World, cluster, rollout_request, start_rollout};
 

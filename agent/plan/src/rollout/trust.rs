@@ -5,7 +5,7 @@
 //! finish while old and new agents take turns as its leader.
 
 use super::Rollout;
-use crate::release::OsVersion;
+use crate::formats::os_version::OsVersion;
 
 /// The feature name that an agent reports if it seals (authenticates) the rollout records that it
 /// writes.

@@ -4,7 +4,7 @@
 //! of the rollout, but boot it only in the last step, the kubelet step (docs/decisions/0025).
 
 use super::{MachineProgress, MachineUpgradeState, Rollout, RolloutStep};
-use crate::minor_versions::{MinorUpgrade, VersionedComponent};
+use crate::upgrade::minor_versions::{MinorUpgrade, VersionedComponent};
 
 impl Rollout {
     /// Returns the rollout's kubelet upgrade, which is always the last step.

@@ -4,14 +4,16 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use machine_plan::action::Action;
-use machine_plan::desired::ETCD_UNIT;
-use machine_plan::etcd_operation::EtcdOperationKind;
-use machine_plan::maintenance_lock::{ObservedLock, is_lock_renewal};
-use machine_plan::membership::{EtcdMember, EtcdMembershipRecord};
-use machine_plan::observed::{ObservedState, ObservedUnit, Probe};
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
+use machine_plan::etcd::maintenance_lock::{ObservedLock, is_lock_renewal};
+use machine_plan::etcd::membership::{EtcdMember, EtcdMembershipRecord};
+use machine_plan::etcd::operation::EtcdOperationKind;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::ETCD_UNIT;
+use machine_plan::reconcile::observed::{ObservedState, ObservedUnit};
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
 
 use crate::etcd::{Entry, LOG};
 use crate::machine::{BootstrapState, Machine, Manifest, PlannedPass, Process};
@@ -444,7 +446,7 @@ impl World {
         }
     }
 
-    fn write(&mut self, at: usize, file: &machine_plan::files::RenderedFile) -> bool {
+    fn write(&mut self, at: usize, file: &machine_plan::render::files::RenderedFile) -> bool {
         let machine = &mut self.machines[at];
         let manifest = Manifest::parse(file);
         if file.path == machine.target().api_path {
@@ -488,7 +490,7 @@ impl World {
     pub(crate) fn remove_member(
         &mut self,
         at: usize,
-        id: machine_plan::membership::MemberId,
+        id: machine_plan::etcd::membership::MemberId,
     ) -> bool {
         if self.cluster.find(id).is_none() {
             return self.can_write_to_etcd(at);

@@ -1,8 +1,8 @@
 //! Models the behavior of etcd, the kubelet and the API server.
 
-use machine_plan::maintenance_lock::{MaintenanceLock, ObservedLock};
-use machine_plan::membership::{EtcdMember, MemberId, quorum};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::maintenance_lock::{MaintenanceLock, ObservedLock};
+use machine_plan::etcd::membership::{EtcdMember, MemberId, quorum};
+use machine_plan::health::probe::Probe;
 
 use crate::machine::{InitialCluster, Process};
 use crate::world::World;

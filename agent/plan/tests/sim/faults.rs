@@ -1,7 +1,7 @@
 //! Injects faults: power cuts, network partitions, data loss and machine replacement.
 
-use machine_plan::action::Action;
-use machine_plan::membership::{MemberId, quorum};
+use machine_plan::etcd::membership::{MemberId, quorum};
+use machine_plan::reconcile::action::Action;
 
 use crate::etcd::Cluster;
 use crate::machine::{BootstrapState, InitialCluster, Machine, Process};

@@ -1,8 +1,8 @@
 //! The safety invariants and the convergence condition. They are checked against the model's true
 //! state, never with the planner's own rules.
 
-use machine_plan::action::Action;
-use machine_plan::membership::{MemberId, quorum};
+use machine_plan::etcd::membership::{MemberId, quorum};
+use machine_plan::reconcile::action::Action;
 
 use crate::etcd::LOG;
 use crate::machine::{BootstrapState, Machine, PlannedPass, Process};

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use machine_config::ConfigBundle;
-use machine_plan::action::Action;
-use machine_plan::desired::{DesiredState, objects_digest};
-use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
+use machine_plan::etcd::maintenance_lock::ObservedLock;
+use machine_plan::etcd::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
+use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind};
 use machine_plan::facts::HostFacts;
-use machine_plan::files::RenderedFile;
-use machine_plan::maintenance_lock::ObservedLock;
-use machine_plan::membership::{EtcdMember, EtcdMembershipRecord, MemberId};
-use machine_plan::observed::{ObservedFile, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::{DesiredState, objects_digest};
+use machine_plan::reconcile::observed::ObservedFile;
+use machine_plan::render::files::RenderedFile;
 use machine_plan::render::{EtcdStartMode, etcd_manifest_or_env_file};
 
 use crate::orders::Operations;

@@ -1,15 +1,15 @@
 //! The simulated operator, who sends requests subject to the machine API's checks and follows the
 //! next step in a machine's status.
 
-use machine_plan::action::Action;
-use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
-use machine_plan::maintenance_lock::{
+use machine_plan::etcd::maintenance_lock::{
     self, LockPurpose, LockStatus, MaintenanceLock, check_downtime_allowed,
 };
-use machine_plan::membership::{
+use machine_plan::etcd::membership::{
     EtcdMember, MemberId, reason_not_to_discard_member_data, reason_not_to_remove_member,
 };
-use machine_plan::observed::Probe;
+use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
 
 use crate::faults::Lost;
 use crate::machine::{BootstrapState, Machine, Process, hostname, url};

@@ -2,15 +2,15 @@
 //! from the real planner, and their result at the next boot. Also models a reinstall that keeps
 //! data.
 
-use machine_plan::action::Action;
-use machine_plan::disks::{Disk, DiskContents, DiskPartition};
-use machine_plan::drain::{DrainLimits, DrainTracker, NodePod};
-use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::membership::{EtcdMember, reason_not_to_remove_member};
-use machine_plan::observed::{PendingOperation, StoppedControlPlanePods};
-use machine_plan::reinstall::{self, ReinstallStep};
-use machine_plan::release::OsVersion;
-use machine_plan::reset::ExtraWipeTargets;
+use machine_plan::etcd::membership::{EtcdMember, reason_not_to_remove_member};
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::kube::drain::{DrainLimits, DrainTracker, NodePod};
+use machine_plan::operation::{MachineOperation, MachineOperationKind};
+use machine_plan::provision::reinstall::{self, ReinstallStep};
+use machine_plan::provision::reset::ExtraWipeTargets;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::observed::{PendingOperation, StoppedControlPlanePods};
+use machine_plan::storage::disks::{Disk, DiskContents, DiskPartition};
 
 use crate::faults::Lost;
 use crate::machine::{Machine, PlannedPass, Process};
@@ -236,7 +236,7 @@ impl World {
         };
         let voters = self.cluster.voters().count();
         let others = self.count_running(at, self.cluster.voters().filter(|voter| *voter != id));
-        if fresh && voters > 1 && others < machine_plan::membership::quorum(voters) {
+        if fresh && voters > 1 && others < machine_plan::etcd::membership::quorum(voters) {
             self.record_violation("our own action lost quorum", || {
                 format!("m{at} goes down on request")
             });

@@ -9,7 +9,7 @@ use machine_config::{
 };
 use machine_pki::Secret;
 use machine_plan::facts::HostFacts;
-use machine_plan::files::RenderedFile;
+use machine_plan::render::files::RenderedFile;
 use machine_plan::render::{self, EtcdStartMode};
 use serde_json::Value;
 

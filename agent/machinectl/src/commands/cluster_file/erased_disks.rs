@@ -3,7 +3,7 @@
 //! Disk selectors are evaluated here, because a survey sends no config to a new machine.
 
 use machine_config::{DataVolume, DiskSelector, MachineConfig};
-use machine_plan::disks::{
+use machine_plan::storage::disks::{
     Disk, DiskContents, DisplaySize, MIN_INSTALL_DISK_BYTES, any_disk_matches,
 };
 use machined_proto::v1;

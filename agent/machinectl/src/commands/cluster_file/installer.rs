@@ -1,6 +1,6 @@
 //! Finds the existing installations on a machine that runs from an installer image.
 
-use machine_plan::disks::{DiskContents, DisplaySize};
+use machine_plan::storage::disks::{DiskContents, DisplaySize};
 use machined_proto::v1::{Disk, InstallRequest};
 
 use crate::client::ApiConnection;

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use machine_config::cluster_file::{FieldChange, MachineState};
 use machine_config::{Role, RotationScope};
-use machine_plan::release::OsVersion;
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::formats::os_version::OsVersion;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 use super::erased_disks::ErasedDisk;

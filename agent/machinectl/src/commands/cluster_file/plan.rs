@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use machine_config::Role;
 use machine_config::cluster_file::MachineState;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 use serde::Serialize;
 
 use super::observed::{ConfigState, Found, Survey, SurveyedMachine};

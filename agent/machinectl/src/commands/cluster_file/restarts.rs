@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use machine_config::{ClusterSecrets, MachineConfig};
-use machine_plan::desired::DesiredState;
 use machine_plan::extensions::EXTENSIONS_UNIT;
 use machine_plan::facts::HostFacts;
+use machine_plan::reconcile::desired::DesiredState;
 
 use crate::commands::render::PLACEHOLDER_IP;
 

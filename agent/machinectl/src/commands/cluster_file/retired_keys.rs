@@ -1,7 +1,7 @@
 //! Detects a secrets file from before the cluster's last key rotation.
 
 use machine_config::{ClusterSecrets, RotationScope, SigningKeyKind};
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 use machined_proto::v1::{GetKeyRotationRequest, KeyRotationStatus};
 
 use crate::client::ApiConnection;

@@ -6,8 +6,8 @@ use machine_config::KubernetesVersion;
 use machine_config::cluster_file::{
     MachineEntry, MachineState, field_changes, stored_kubernetes_version,
 };
-use machine_plan::minor_versions::VersionedComponent;
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{
     Disk, EtcdMembersRequest, GetMinorsRequest, GetMinorsResponse, GetRolloutRequest,
     ListNodesRequest, ResetRequest, ResetScope, StatusRequest,

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
-use machine_plan::backup::is_backup_name;
+use machine_plan::etcd::backup::is_backup_name;
 use machined_proto::v1::etcd_recover_request::Part;
 use machined_proto::v1::{
     EncryptedSecret, EtcdJoinRequest, EtcdLeaveRequest, EtcdRecoverRequest, EtcdRecoverResponse,
@@ -25,7 +25,9 @@ use crate::failure::Failure;
 use crate::files;
 use crate::session::Session;
 use crate::time;
-use machine_plan::snapshot::{EncryptedValue, SnapshotChecksumVerifier, sample_encrypted_values};
+use machine_plan::etcd::snapshot::{
+    EncryptedValue, SnapshotChecksumVerifier, sample_encrypted_values,
+};
 
 /// The size in bytes of each snapshot chunk that is read or uploaded.
 const CHUNK_SIZE: usize = 256 << 10;

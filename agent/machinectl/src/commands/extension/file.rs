@@ -45,7 +45,7 @@ impl ExtensionFile {
                 name: manifest.name,
                 version: manifest.version,
                 level: manifest.level,
-                id: machine_plan::digest::digest(bytes),
+                id: machine_plan::formats::digest::digest(bytes),
                 bytes: manifest.image.bytes,
                 received_ms: 0,
             },

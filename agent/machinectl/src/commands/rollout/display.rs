@@ -1,7 +1,7 @@
 //! Formats a rollout as text and as JSON.
 
+use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::rollout::MaintenanceWindow;
-use machine_plan::rollout::RolloutPhase;
 use machined_proto::v1::{Rollout, StatusResponse};
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use machine_config::{Role, RotationScope, SigningKeyKind, SigningKeys};
 use machine_pki::{inspect_certificate, is_issued_by, join_pem};
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 use machined_proto::{CHECK_POD_PLACEMENT_KEY, HOST_TOKEN_PODS_KEY, v1};
 use tonic::metadata::MetadataValue;
 

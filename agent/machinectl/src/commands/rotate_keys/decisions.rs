@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use machine_config::RotationScope;
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 
 use crate::args::RotationStopArg;
 use crate::failure::Failure;
@@ -110,7 +110,7 @@ pub(super) fn describe_old_pods(pods: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use machine_plan::key_rotation::RotationPass::{Forget, Issue, Staged, Trust};
+    use machine_plan::pki::key_rotation::RotationPass::{Forget, Issue, Staged, Trust};
 
     fn choose(in_secrets_file: bool, slowest_pass: RotationPass, now: bool) -> Option<KeySource> {
         let saved = SavedKeys {

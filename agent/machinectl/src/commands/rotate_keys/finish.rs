@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use machine_config::RotationScope;
-use machine_plan::key_rotation::RotationPass;
+use machine_plan::pki::key_rotation::RotationPass;
 
 use super::cluster::{KeyHolder, RotatingCluster, RotationGoals};
 use super::decisions;

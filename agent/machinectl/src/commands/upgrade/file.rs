@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use machine_plan::release::ReleaseManifest;
+use machine_plan::upgrade::release::ReleaseManifest;
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
 use tokio_stream::wrappers::ReceiverStream;

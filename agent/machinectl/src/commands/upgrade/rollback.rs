@@ -1,7 +1,7 @@
 //! The `rollback` command, which boots each machine into the OS version that it ran before the
 //! current one.
 
-use machine_plan::api_states::OsUpgradeState;
+use machine_plan::formats::api_states::OsUpgradeState;
 use std::collections::BTreeMap;
 
 use machined_proto::v1::{CheckRollbackRequest, CheckRollbackResponse, SystemVersions};

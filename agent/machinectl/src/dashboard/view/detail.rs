@@ -1,7 +1,7 @@
 //! Draws the lower half of the dashboard: the selected machine's stages, events, logs, etcd
 //! status or host data.
 
-use machine_plan::api_states::StageVerdict;
+use machine_plan::formats::api_states::StageVerdict;
 use machined_proto::v1::{EtcdStatusResponse, StatusResponse};
 use ratatui::Frame;
 use ratatui::layout::Rect;

@@ -1,6 +1,6 @@
 //! Draws the upper half of the dashboard: a table with one row per machine.
 
-use machine_plan::api_states::StageVerdict;
+use machine_plan::formats::api_states::StageVerdict;
 use std::time::Instant;
 
 use machined_proto::v1::StatusResponse;

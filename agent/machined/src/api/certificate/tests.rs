@@ -3,7 +3,8 @@
 use machine_pki::{
     CsrWithKey, IssuedCertificate, inspect_certificate, is_issued_by, key_matches_certificate,
 };
-use machine_plan::observed::{NodeAddresses, ObservedPeerNode, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::{NodeAddresses, ObservedPeerNode};
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::Code;
 

@@ -1,7 +1,7 @@
 //! Compares a submitted config with the active config by meaning, for a dry run.
 
 use machine_config::{ClusterSecrets, ConfigBundle};
-use machine_plan::until_boot::{BootFacts, changes_pending_reboot};
+use machine_plan::reconcile::until_boot::{BootFacts, changes_pending_reboot};
 use machined_proto::v1;
 
 pub(super) fn compare(active: &ConfigBundle, submitted: &ConfigBundle) -> v1::ConfigComparison {

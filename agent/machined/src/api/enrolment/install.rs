@@ -9,7 +9,7 @@ use machine_config::DiskSelector;
 use machine_node::ledger::ConfigSubmission;
 use machine_node::provision::install::{self, InstallProgress, Installer};
 use machine_node::storage::disks;
-use machine_plan::disks::{Disk, DiskContents};
+use machine_plan::storage::disks::{Disk, DiskContents};
 use machined_proto::v1;
 use tonic::Status;
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_plan::etcd_health::disks::{DiskAssessment, assess_disks};
-use machine_plan::etcd_health::{
+use machine_plan::etcd::health::disks::{DiskAssessment, assess_disks};
+use machine_plan::etcd::health::{
     CLUSTER_WIDE_ALARM_MEMBER_ID, DEFRAG_THRESHOLD_PERCENT, NOSPACE_ALARM, ObservedEtcdCluster,
     ObservedMember,
 };
-use machine_plan::membership::{EtcdMember, MemberId, reason_not_to_stop_member};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::{EtcdMember, MemberId, reason_not_to_stop_member};
+use machine_plan::health::probe::Probe;
 use machined_proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

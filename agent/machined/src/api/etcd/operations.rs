@@ -8,15 +8,15 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use machine_node::etcd::cluster::filter_undecryptable;
 use machine_node::ledger::Ledger;
-use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
-use machine_plan::maintenance_lock::LockPurpose;
-use machine_plan::membership::{
+use machine_plan::etcd::maintenance_lock::LockPurpose;
+use machine_plan::etcd::membership::{
     EtcdMember, MemberId, reason_not_to_discard_member_data, reason_not_to_remove_member,
 };
-use machine_plan::observed::Probe;
-use machine_plan::recovery::undecryptable_secrets_message;
+use machine_plan::etcd::operation::{EtcdOperationKind, RecoverySource};
+use machine_plan::etcd::recovery::undecryptable_secrets_message;
+use machine_plan::etcd::snapshot::EncryptedValue;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
-use machine_plan::snapshot::EncryptedValue;
 use machined_proto::v1;
 use machined_proto::v1::etcd_recover_request::Part;
 use sha2::{Digest, Sha256};

@@ -3,7 +3,7 @@
 //! Digests show which contents are equal, but plain digests would let a caller guess weak
 //! passwords. They are therefore hashed again with a secret random key.
 
-use machine_plan::digest::digest;
+use machine_plan::formats::digest::digest;
 use serde::Serialize;
 use serde_json::Value;
 use tonic::Status;

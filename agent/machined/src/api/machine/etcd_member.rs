@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use machine_config::Endpoint;
-use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
-use machine_plan::membership::MemberId;
+use machine_plan::etcd::membership::MemberId;
+use machine_plan::etcd::operation::{EtcdOperationKind, RecoverySource};
 use machined_proto::v1;
 use machined_proto::v1::etcd_recover_request::Part;
 use tonic::{Response, Status, Streaming};

@@ -5,8 +5,8 @@ use machine_node::extensions::{RebootRequest, build_from_proto};
 use machine_node::upgrade::extension_boot::describe_unusable_set;
 use machine_node::upgrade::release::InstalledVersions;
 use machine_plan::extensions::{ExtensionSet, ExtensionState};
-use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::release::ReleaseManifest;
+use machine_plan::operation::{MachineOperation, MachineOperationKind};
+use machine_plan::upgrade::release::ReleaseManifest;
 use machined_proto::v1;
 use tonic::Status;
 
@@ -87,7 +87,7 @@ impl MachineHandler {
     ) -> Result<String, Status> {
         let record = AuditRecord::new(peer, "Upgrade");
         if state.on_trial {
-            let why = machine_plan::release::BootRefusal::OnTrial;
+            let why = machine_plan::upgrade::release::BootRefusal::OnTrial;
             return self.audit_operation(record, Err(why.into())).await;
         }
         let operation = power::build_operation(peer, MachineOperationKind::Reboot, options)?;

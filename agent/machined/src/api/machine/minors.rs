@@ -6,9 +6,9 @@ use machine_config::{KubernetesVersion, Role, minor_upgrade_problems};
 use machine_node::boot;
 use machine_node::ledger::ConfigEntry;
 use machine_node::upgrade::release::InstalledVersions;
-use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::minor_versions::{MinorUpgrade, OsImageVersions, VersionedComponent};
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::operation::MachineOperationKind;
+use machine_plan::upgrade::minor_versions::{MinorUpgrade, OsImageVersions, VersionedComponent};
 use machined_proto::v1;
 use tonic::Status;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use machine_node::time::now_ms;
-use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::reset::ExtraWipeTargets;
+use machine_plan::operation::{MachineOperation, MachineOperationKind};
+use machine_plan::provision::reset::ExtraWipeTargets;
 use tonic::Status;
 
 use super::MachineHandler;

@@ -3,10 +3,10 @@
 
 use anyhow::anyhow;
 use machine_node::ledger::BootstrapState;
-use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::membership::{EtcdMember, reason_not_to_remove_member};
-use machine_plan::observed::Probe;
-use machine_plan::reset::{DiskId, WipeScope, preview_reset};
+use machine_plan::etcd::membership::{EtcdMember, reason_not_to_remove_member};
+use machine_plan::health::probe::Probe;
+use machine_plan::operation::MachineOperationKind;
+use machine_plan::provision::reset::{DiskId, WipeScope, preview_reset};
 use machined_proto::v1;
 use tonic::Status;
 
@@ -152,7 +152,7 @@ impl MachineHandler {
             return Ok(Vec::new());
         };
         let quorum = if !leaves {
-            machine_plan::membership::reason_not_to_stop_member(&members, own.id)
+            machine_plan::etcd::membership::reason_not_to_stop_member(&members, own.id)
         } else if members.len() == 1 {
             Some("this is the last etcd member, so the reset destroys the cluster: save its data with machinectl etcd snapshot, and reset it with --force".to_owned())
         } else {

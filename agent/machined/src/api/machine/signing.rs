@@ -2,7 +2,7 @@
 
 use std::time::{Instant, SystemTime};
 
-use machine_plan::retired_ca::trusts_only_retired_cas;
+use machine_plan::pki::retired_ca::trusts_only_retired_cas;
 use machined_proto::{TRUSTED_KUBERNETES_CAS_KEY, v1};
 use tonic::{Code, Request, Response, Status};
 

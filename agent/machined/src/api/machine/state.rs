@@ -8,9 +8,9 @@ use machine_node::ledger::{GenerationMetadata, GenerationState};
 use machine_node::storage::encryption::{EncryptedVolumeStatus, observe_encrypted_volumes};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts};
-use machine_plan::machine_operation::MachineOperationKind;
+use machine_plan::operation::MachineOperationKind;
+use machine_plan::reconcile::until_boot::{BootFacts, ChangePendingReboot, changes_pending_reboot};
 use machine_plan::rollout::{AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, EXTENDED_GATES_FEATURE};
-use machine_plan::until_boot::{BootFacts, ChangePendingReboot, changes_pending_reboot};
 use machined_proto::v1;
 use tonic::Status;
 

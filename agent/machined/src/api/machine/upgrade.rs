@@ -6,11 +6,12 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use machine_node::upgrade::release::{self, InstalledVersions};
 use machine_pki::SignedManifest;
-use machine_plan::api_states::OsUpgradeState;
-use machine_plan::machine_operation::MachineOperationKind;
-use machine_plan::minor_versions::BundledMinorVersions;
-use machine_plan::release::{
-    OsVersion, PreflightContext, ReleaseManifest, SlotBootContext, preflight_failures,
+use machine_plan::formats::api_states::OsUpgradeState;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::operation::MachineOperationKind;
+use machine_plan::upgrade::minor_versions::BundledMinorVersions;
+use machine_plan::upgrade::release::{
+    PreflightContext, ReleaseManifest, SlotBootContext, preflight_failures,
 };
 use machined_proto::v1;
 use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;

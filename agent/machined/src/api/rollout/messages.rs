@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use anyhow::anyhow;
-use machine_plan::minor_versions::VersionedComponent;
 use machine_plan::rollout::{MachineUpgradeState, Rollout, RolloutSettings, TargetMinorVersions};
+use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1;
 
 use crate::rollout::requests::RolloutStartOutcome;

@@ -234,7 +234,7 @@ async fn release_key_of_an_active_extension_is_removed_only_together_with_the_ex
     let without_key = client.apply_config(config("zfs", &[9])).await.unwrap();
     client.apply_config(config("zfs", &[8, 9])).await.unwrap();
     let zfs = signed_extension(&key(8), "zfs", OLD, IMAGE);
-    let id = machine_plan::digest::digest(&zfs.manifest);
+    let id = machine_plan::formats::digest::digest(&zfs.manifest);
     let mut admin = extension_client(&server, "machined:admin").await;
     put(&mut admin, zfs).await.unwrap();
     let report = serde_json::json!({"set": {"zfs": id}, "merged": {"zfs": {}}}).to_string();

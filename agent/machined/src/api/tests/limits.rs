@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use machine_pki::CsrWithKey;
-use machine_plan::desired::DesiredState;
 use machine_plan::facts::HostFacts;
-use machine_plan::files::FileContent;
-use machine_plan::observed::{ObservedFile, ObservedState, Probe};
-use machine_plan::stages::plan_all_stages;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::{ObservedFile, ObservedState};
+use machine_plan::reconcile::stages::plan_all_stages;
+use machine_plan::render::files::FileContent;
 use tokio::io::AsyncWriteExt;
 
 use super::*;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use machine_config::KubernetesVersion;
 use machine_node::testing::cluster::enrolled;
 use machine_node::upgrade::release::InstalledVersions;
-use machine_plan::minor_versions::{BundledMinorVersions, OsImageVersions};
+use machine_plan::upgrade::minor_versions::{BundledMinorVersions, OsImageVersions};
 
 use super::*;
 use crate::api::fixture::start_api_with_ledger;

@@ -1,6 +1,6 @@
 //! Tests the API calls that report and repair a mirror.
 
-use machine_plan::mirror::status::{MirrorDiskState, MirrorDiskStatus, MirrorStatus};
+use machine_plan::storage::mirror::status::{MirrorDiskState, MirrorDiskStatus, MirrorStatus};
 use machined_proto::v1::raid_service_client::RaidServiceClient;
 
 use super::*;

@@ -4,7 +4,7 @@ use aws_lc_rs::signature::Ed25519KeyPair;
 use machine_node::testing::extensions::public_key_pem;
 use machine_node::upgrade::release::InstalledVersions;
 use machine_node::upgrade::trial::{TrialOutcome, TrialRecord};
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::health::snapshot::HealthSnapshot;
 use machined_proto::v1::prepare_upgrade_request::Part;
 
 use super::*;

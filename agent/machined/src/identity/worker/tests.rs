@@ -3,7 +3,7 @@ use std::time::Duration;
 use machine_config::RotationScope;
 use machine_config::generate::generate_successor_secrets;
 use machine_pki::{IssuedCertificate, TlsUsage};
-use machine_plan::key_rotation::{RotationApproval, RotationPass};
+use machine_plan::pki::key_rotation::{RotationApproval, RotationPass};
 
 use super::*;
 use crate::api::fixture::{cluster, enrolled, start_api};
@@ -175,7 +175,7 @@ fn worker_without_a_machine_identity_can_still_serve_tls() {
 async fn worker_with_the_old_kubernetes_ca_joins_only_until_the_forget_pass() {
     use machine_config::RotationScope;
     use machine_config::generate::generate_successor_secrets;
-    use machine_plan::key_rotation::{RotationApproval, RotationPass};
+    use machine_plan::pki::key_rotation::{RotationApproval, RotationPass};
 
     let control_plane = start_api().await;
     let directory = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
 //! Reports failed backups and uploads.
 
-use machine_plan::backup::{BackupFailure, BackupRunResult, ObservedBackups};
+use machine_plan::etcd::backup::{BackupFailure, BackupRunResult, ObservedBackups};
 
 use crate::conditions::{Condition, ConditionKind};
 

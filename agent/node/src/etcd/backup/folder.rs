@@ -6,7 +6,7 @@ use std::io::{Error, ErrorKind};
 use std::path::PathBuf;
 
 use futures_util::StreamExt;
-use machine_plan::backup::is_backup_name;
+use machine_plan::etcd::backup::is_backup_name;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 

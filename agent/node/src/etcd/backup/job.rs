@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use machine_config::{ClusterSecrets, MachineConfig, S3BackupStore};
 use machine_pki::Secret;
-use machine_plan::backup::{BackupRun, BackupRunResult, LatestBackupRuns, S3Target};
-use machine_plan::membership::MemberId;
+use machine_plan::etcd::backup::{BackupRun, BackupRunResult, LatestBackupRuns, S3Target};
+use machine_plan::etcd::membership::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;

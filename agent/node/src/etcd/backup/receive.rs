@@ -4,9 +4,9 @@ use std::path::Path;
 use std::pin::pin;
 
 use futures_util::StreamExt;
-use machine_plan::backup::{BackupFailure, disk_space_failure};
-use machine_plan::observed::FileSystemSpace;
-use machine_plan::snapshot::SnapshotChecksumVerifier;
+use machine_plan::etcd::backup::{BackupFailure, disk_space_failure};
+use machine_plan::etcd::snapshot::SnapshotChecksumVerifier;
+use machine_plan::storage::disk_space::FileSystemSpace;
 use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt;
 

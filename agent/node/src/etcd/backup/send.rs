@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use machine_pki::Secret;
-use machine_plan::backup::{
+use machine_plan::etcd::backup::{
     BackupFailure, BackupRunResult, S3Target, UploadProgress, UploadRequest, backups_to_prune,
     upload_timeout,
 };

@@ -1,8 +1,8 @@
-use machine_plan::backup::{
+use machine_plan::etcd::backup::{
     BackupFailure, BackupRun, BackupRunResult, LatestBackupRuns, ObservedBackups, backup_name,
     is_backup_name,
 };
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 
 use super::BACKUP_HELPER;
 use super::folder::BackupDirectory;
@@ -71,8 +71,8 @@ fn failures_raise_conditions_and_a_newer_backup_clears_backup_but_not_upload_fai
     let observe = |record: &str| ObservedBackups {
         record: match record {
             "" => Probe::Absent,
-            text => Probe::Seen(machine_plan::backup::ObservedBackupRecord {
-                record: machine_plan::backup::SharedBackupRecord::from_bytes(text.as_bytes())
+            text => Probe::Seen(machine_plan::etcd::backup::ObservedBackupRecord {
+                record: machine_plan::etcd::backup::SharedBackupRecord::from_bytes(text.as_bytes())
                     .unwrap(),
                 revision: 4,
             }),

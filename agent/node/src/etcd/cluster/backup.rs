@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
-use machine_plan::backup::{
+use machine_plan::etcd::backup::{
     BackupInProgress, LastBackup, ObservedBackupRecord, SharedBackupRecord,
 };
-use machine_plan::membership::MemberId;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::MemberId;
+use machine_plan::health::probe::Probe;
 
 use super::EtcdClient;
 use super::connection::with_timeout;

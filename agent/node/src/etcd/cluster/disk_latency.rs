@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Context;
 use etcd_client::{AlarmAction, AlarmType};
 use futures_util::future::join_all;
-use machine_plan::etcd_health::disks::{DELAYED_FSYNC_BUCKET, DiskMeasurement, FsyncSample};
-use machine_plan::membership::EtcdMember;
+use machine_plan::etcd::health::disks::{DELAYED_FSYNC_BUCKET, DiskMeasurement, FsyncSample};
+use machine_plan::etcd::membership::EtcdMember;
 use tokio::time::{sleep, timeout};
 
 use super::{EtcdClient, member_address};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use machine_plan::membership::EtcdMember;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::EtcdMember;
+use machine_plan::health::probe::Probe;
 
 use super::EtcdClient;
 use super::change::MemberChangeLock;

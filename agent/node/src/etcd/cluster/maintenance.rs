@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, Client, CompactionOptions, StatusResponse};
 use futures_util::future::join_all;
-use machine_plan::etcd_health::{
+use machine_plan::etcd::health::{
     CLUSTER_WIDE_ALARM_MEMBER_ID, NOSPACE_ALARM, ObservedEtcdCluster, ObservedMember,
     ReportedEtcdMemberStatus,
 };
-use machine_plan::membership::{EtcdMember, MemberId};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::{EtcdMember, MemberId};
+use machine_plan::health::probe::Probe;
 
 use super::connection::with_timeout;
 use super::maintenance_lock::LOCK_KEY;

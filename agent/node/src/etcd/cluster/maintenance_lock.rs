@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp, TxnOpResponse};
-use machine_plan::maintenance_lock::{MaintenanceLock, ObservedLock, is_lock_renewal};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::maintenance_lock::{MaintenanceLock, ObservedLock, is_lock_renewal};
+use machine_plan::health::probe::Probe;
 
 use super::connection::with_timeout;
 use super::{EtcdClient, etcd_error};

@@ -1,6 +1,6 @@
 //! Chooses which etcd members a machine queries for the state of its cluster.
 
-use machine_plan::membership::EtcdMembershipRecord;
+use machine_plan::etcd::membership::EtcdMembershipRecord;
 
 /// The etcd members that this machine queries for the state of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

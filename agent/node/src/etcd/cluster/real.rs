@@ -120,7 +120,7 @@ async fn bootstrap_finishes_if_etcd_was_killed_before_its_first_log_entry() {
     let data_dir = std::path::PathBuf::from(first.path("/var/lib/etcd"));
     write_log(&data_dir, EMPTY_LOG, SystemTime::now());
     let hangs = async |_: &mut Machines| {
-        first.data.probe_empty_log() == Some(machine_plan::observed::EmptyEtcdLog::InUse)
+        first.data.probe_empty_log() == Some(machine_plan::reconcile::observed::EmptyEtcdLog::InUse)
     };
     machines.until("etcd to hang on the empty log", hangs).await;
     let stored = async |_: &mut Machines| first.ledger.etcd_membership().unwrap().is_some();

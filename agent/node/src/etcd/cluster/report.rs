@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::backup::ObservedBackupRecord;
-use machine_plan::etcd_health::ReportedEtcdMemberStatus;
-use machine_plan::maintenance_lock::ObservedLock;
-use machine_plan::membership::{EtcdMember, MemberId};
-use machine_plan::observed::Probe;
+use machine_plan::etcd::backup::ObservedBackupRecord;
+use machine_plan::etcd::health::ReportedEtcdMemberStatus;
+use machine_plan::etcd::maintenance_lock::ObservedLock;
+use machine_plan::etcd::membership::{EtcdMember, MemberId};
+use machine_plan::health::probe::Probe;
 
 /// The state of the etcd cluster, as reported by a voting member.
 #[derive(Debug, Clone, PartialEq)]

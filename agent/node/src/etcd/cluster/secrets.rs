@@ -10,8 +10,8 @@ use data_encoding::BASE64;
 use etcd_client::{Client, GetOptions};
 use futures_util::{StreamExt, TryStreamExt};
 use machine_config::{EncryptionKeys, MachineConfig};
+use machine_plan::etcd::snapshot::EncryptedValue;
 use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
-use machine_plan::snapshot::EncryptedValue;
 
 use super::EtcdClient;
 use super::connection::with_timeout;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_plan::membership::choose_snapshot_source;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::choose_snapshot_source;
+use machine_plan::health::probe::Probe;
 
 use super::connection::with_timeout;
 use super::{EtcdClient, member_address};

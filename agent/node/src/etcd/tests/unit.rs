@@ -7,14 +7,16 @@ mod real {
     use std::time::Duration;
 
     use machine_config::{ConfigBundle, EtcdRunAs};
-    use machine_plan::action::Action;
-    use machine_plan::desired::{DesiredState, ETCD_UNIT};
-    use machine_plan::etcd_operation::{EtcdOperation, EtcdOperationKind};
+    use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind};
     use machine_plan::facts::HostFacts;
-    use machine_plan::files::{FileContent, RenderedFile};
-    use machine_plan::observed::{ObservedState, ObservedUnit, Probe};
-    use machine_plan::stages::{Stage, plan_single_stage};
-    use machine_plan::verdict::Verdict;
+    use machine_plan::health::probe::Probe;
+    use machine_plan::reconcile::action::Action;
+    use machine_plan::reconcile::desired::{DesiredState, ETCD_UNIT};
+    use machine_plan::reconcile::observed::{ObservedState, ObservedUnit};
+    use machine_plan::reconcile::stage::Stage;
+    use machine_plan::reconcile::stages::plan_single_stage;
+    use machine_plan::reconcile::verdict::Verdict;
+    use machine_plan::render::files::{FileContent, RenderedFile};
 
     use crate::etcd::data::EtcdDataDir;
     use crate::files;
@@ -152,7 +154,7 @@ mod real {
                 .map(|file| {
                     let mode = there.seen().map_or(0, |seen| seen.mode);
                     let digest = file.digest();
-                    Probe::Seen(machine_plan::observed::ObservedFile { digest, mode })
+                    Probe::Seen(machine_plan::reconcile::observed::ObservedFile { digest, mode })
                 })
                 .next();
             let mut observed = ObservedState::default();

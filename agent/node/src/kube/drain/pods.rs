@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use machine_plan::drain::{NodePod, PodId};
+use machine_plan::kube::drain::{NodePod, PodId};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;

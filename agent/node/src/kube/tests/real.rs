@@ -7,14 +7,14 @@ mod encryption;
 mod serving;
 mod settings;
 
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use machine_config::generate;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, NodePatch};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ fn resource_versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
     let version = |object: &Value| {
         let version = object["metadata"]["resourceVersion"].as_str().unwrap();
         (
-            machine_plan::action::format_kind_and_name(object),
+            machine_plan::render::format_kind_and_name(object),
             version.to_owned(),
         )
     };
@@ -442,7 +442,8 @@ async fn check_anonymous_cluster_info(cluster: &ControlPlane) {
 
 /// Sends a worker's first request with the bootstrap kubeconfig that the agent writes.
 fn check_bootstrap_token(cluster: &ControlPlane) {
-    let ours = |file: &&machine_plan::files::RenderedFile| file.path == BOOTSTRAP_KUBECONFIG_PATH;
+    let ours =
+        |file: &&machine_plan::render::files::RenderedFile| file.path == BOOTSTRAP_KUBECONFIG_PATH;
     let file = cluster.worker.authorities.iter().find(ours).unwrap();
     cluster.write(file);
     let config = cluster.path(BOOTSTRAP_KUBECONFIG_PATH);

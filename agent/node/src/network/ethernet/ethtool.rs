@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_plan::ethernet::{
+use machine_plan::network::ethernet::{
     EthernetInterface, NicSetting, ObservedNicSetting, ObservedNicSettings,
 };
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! Runs the host's ethtool on a veth pair in a private network namespace.
 
-use machine_plan::ethernet::{NicSetting, ObservedNicSettings};
+use machine_plan::network::ethernet::{NicSetting, ObservedNicSettings};
 
 use super::{apply, ethtool};
 use crate::testing::space::NetNamespace;

@@ -1,7 +1,8 @@
 //! Observes etcd for a reconcile pass.
 
-use machine_plan::backup::ObservedBackups;
-use machine_plan::observed::{ObservedEtcd, Probe, SlowWalSyncStats};
+use machine_plan::etcd::backup::ObservedBackups;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::{ObservedEtcd, SlowWalSyncStats};
 
 use super::ObserveContext;
 use crate::etcd::cluster::MembersReport;

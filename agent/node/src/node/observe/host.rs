@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_plan::desired::{BRIDGE_CNI_CONFIG_FILE, MANAGED_PATH_PATTERNS};
-use machine_plan::observed::{ObservedHost, ObservedUnit, PodRoute, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::{BRIDGE_CNI_CONFIG_FILE, MANAGED_PATH_PATTERNS};
+use machine_plan::reconcile::observed::{ObservedHost, ObservedUnit, PodRoute};
 
 use super::ObserveContext;
 use crate::network::routes;

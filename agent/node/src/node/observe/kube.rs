@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use machine_config::Role;
-use machine_plan::minor_versions::VersionedComponent;
-use machine_plan::observed::{
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::KubeletServingCsr;
+use machine_plan::reconcile::observed::{
     KubeProxyRemnants, ObservedHost, ObservedKubernetes, ObservedNode, ObservedPeerNode,
-    PendingStaticPod, Probe,
+    PendingStaticPod,
 };
-use machine_plan::serving::KubeletServingCsr;
+use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 use super::ObserveContext;
 use crate::files;

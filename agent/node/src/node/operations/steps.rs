@@ -4,11 +4,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use machine_plan::drain::DrainLimits;
-use machine_plan::machine_operation::{MachineOperation, MachineOperationKind};
-use machine_plan::observed::{Probe, StoppedControlPlanePods};
+use machine_plan::formats::stable_text::operation_ended_message;
+use machine_plan::health::probe::Probe;
+use machine_plan::kube::drain::DrainLimits;
+use machine_plan::operation::{MachineOperation, MachineOperationKind};
+use machine_plan::reconcile::observed::StoppedControlPlanePods;
 use machine_plan::render::etcd_peer_url;
-use machine_plan::stable_text::operation_ended_message;
 
 use super::{MIN_DELAY_BEFORE_SHUTDOWN, virtual_ip};
 use crate::extensions::ExtensionStore;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::durable::steps;
-use machine_plan::reset::ExtraWipeTargets;
+use machine_plan::provision::reset::ExtraWipeTargets;
 
 struct Machine(tempfile::TempDir, Arc<Mutex<Vec<String>>>);
 

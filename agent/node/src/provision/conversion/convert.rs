@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::disks::Disk;
-use machine_plan::layout::{ESP_NAME, SystemVolume};
+use machine_plan::storage::disks::Disk;
+use machine_plan::storage::layout::{ESP_NAME, SystemVolume};
 use rustix::mount::MountFlags;
 
 use super::pending::{PendingConversion, PendingMirror, StoredConfig, erase_request};

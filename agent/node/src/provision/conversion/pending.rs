@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use machine_pki::Secret;
-use machine_plan::layout::SystemVolume;
+use machine_plan::storage::layout::SystemVolume;
 use serde::{Deserialize, Serialize, Serializer};
 use zeroize::Zeroizing;
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::Context;
-use machine_plan::disks::Disk;
+use machine_plan::storage::disks::Disk;
 
 use crate::host::boot_order;
 use crate::host::firmware::{self, BOOT_REDIRECTED_TO_DISK_VARIABLE};

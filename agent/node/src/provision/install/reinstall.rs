@@ -1,5 +1,5 @@
 //! Reinstalls the OS from an installer image onto a disk that already has an installation, in the
-//! steps of [`machine_plan::reinstall`]. The etcd partition, the state partition and all partition
+//! steps of [`machine_plan::provision::reinstall`]. The etcd partition, the state partition and all partition
 //! offsets are preserved.
 
 use std::fs::File;
@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use machine_plan::disks::{Disk, DiskContents};
-use machine_plan::layout::{ESP_NAME, SystemVolume};
-use machine_plan::minor_versions::OsImageVersions;
-use machine_plan::mirror::assembly::{RaidAssemblyPlan, plan_assembly};
-use machine_plan::reinstall::{
+use machine_plan::provision::reinstall::{
     REINSTALL_STEPS, RecordedOsVersions, ReinstallStep, state_partition_is_raid_member,
 };
+use machine_plan::storage::disks::{Disk, DiskContents};
+use machine_plan::storage::layout::{ESP_NAME, SystemVolume};
+use machine_plan::storage::mirror::assembly::{RaidAssemblyPlan, plan_assembly};
+use machine_plan::upgrade::minor_versions::OsImageVersions;
 
 use super::layout::{PartitionOffsets, PartitionSpec};
 use super::write::{self, InstallSource};

@@ -334,7 +334,7 @@ size=8MiB, name=state
 
     #[tokio::test]
     async fn interrupted_reinstall_can_be_retried_and_preserves_data() {
-        use machine_plan::reinstall::REINSTALL_STEPS;
+        use machine_plan::provision::reinstall::REINSTALL_STEPS;
         let bench = InstallFixture::new();
         let renew = async |disk: &LoopDisk, source: &InstallSource, steps: usize| {
             let renewal = reinstall::Reinstall::new(source, disk.path()).await?;

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::disks::{Disk, DisplaySize};
-use machine_plan::layout::{ESP_NAME, SystemVolume};
-use machine_plan::mirror::superblock::{SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET, array_data_offset};
-use machine_plan::reset::ExtraWipeTargets;
+use machine_plan::provision::reset::ExtraWipeTargets;
+use machine_plan::storage::disks::{Disk, DisplaySize};
+use machine_plan::storage::layout::{ESP_NAME, SystemVolume};
+use machine_plan::storage::mirror::superblock::{
+    SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET, array_data_offset,
+};
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use super::not_wiped::SkippedDisks;
@@ -141,7 +143,7 @@ async fn find_extra_disks(wipe: &ExtraWipeTargets, not_wiped: &mut SkippedDisks)
     let started = Instant::now();
     while !wipe.disks.is_empty() {
         let all = disks::list_disks().await.unwrap_or_default();
-        let found = |id: &machine_plan::reset::DiskId| {
+        let found = |id: &machine_plan::provision::reset::DiskId| {
             id.find_unique_disk(&all)
                 .filter(|disk| disk.unusable.is_none())
         };

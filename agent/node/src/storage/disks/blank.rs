@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use machine_plan::disks::{Disk, DiskContents};
+use machine_plan::storage::disks::{Disk, DiskContents};
 
 use super::COMMAND_TIMEOUT;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::layout::PartitionExtent;
+use machine_plan::storage::layout::PartitionExtent;
 use rustix::fs::{Advice, fadvise};
 
 use super::table::{PartitionEntry, parse_partitions, read_partitions};

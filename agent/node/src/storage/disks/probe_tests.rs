@@ -4,7 +4,7 @@
 mod real {
     use std::os::unix::fs::FileExt;
 
-    use machine_plan::disks::choose_install_disk;
+    use machine_plan::storage::disks::choose_install_disk;
     use tempfile::NamedTempFile;
 
     use super::super::*;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use machine_config::MachineRecoveryKey;
 use machine_pki::RecoveryKey;
-use machine_plan::encryption::{
+use machine_plan::storage::encryption::{
     KeySlotStep, RECOVERY_SLOTS, RecoverySlotState, TpmSlotState, next_recovery_key_step,
     next_tpm_step,
 };

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::Context;
-use machine_plan::disks::Disk;
+use machine_plan::storage::disks::Disk;
 use zeroize::Zeroizing;
 
 use crate::storage::disks::{self, SEED_DEVICE};

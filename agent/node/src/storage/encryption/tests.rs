@@ -1,4 +1,4 @@
-use machine_plan::disks::{DiskContents, DiskPartition};
+use machine_plan::storage::disks::{DiskContents, DiskPartition};
 
 use super::*;
 
@@ -65,7 +65,7 @@ fn only_seed_partitions_with_secrets_are_erased() {
             ..DiskPartition::default()
         }
     };
-    let disk = machine_plan::disks::Disk {
+    let disk = machine_plan::storage::disks::Disk {
         partitions: vec![
             partition("seed", true, &utf16),
             partition("network", true, b"version: 2"),
@@ -101,7 +101,7 @@ mod real {
     use std::os::unix::fs::FileExt;
     use std::time::{Duration, Instant};
 
-    use machine_plan::encryption::KeySlotStep;
+    use machine_plan::storage::encryption::KeySlotStep;
 
     use super::super::luks::has_luks_header;
     use super::super::monitor::check_keys;

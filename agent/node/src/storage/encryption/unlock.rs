@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use machine_pki::{RecoveryKey, Secret};
-use machine_plan::encryption::UnlockedBy;
+use machine_plan::storage::encryption::UnlockedBy;
 
 use super::EncryptedVolume;
 use super::luks::{LuksDevice, RecoveryKeyLabel};

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::disks::Disk;
-use machine_plan::layout::SystemVolume;
-use machine_plan::mirror::MirrorId;
-use machine_plan::mirror::assembly::{
+use machine_plan::storage::disks::Disk;
+use machine_plan::storage::layout::SystemVolume;
+use machine_plan::storage::mirror::MirrorId;
+use machine_plan::storage::mirror::assembly::{
     RaidAssemblyPlan, has_all_expected_disks, record_from_attached_disks,
 };
-use machine_plan::mirror::record::MirrorRecord;
-use machine_plan::mirror::superblock::DiskWithSuperblocks;
+use machine_plan::storage::mirror::record::MirrorRecord;
+use machine_plan::storage::mirror::superblock::DiskWithSuperblocks;
 
 use super::record;
 use crate::boot;

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use machine_plan::layout::ESP_NAME;
+use machine_plan::storage::layout::ESP_NAME;
 
 use crate::storage::disks::boot_block::{BOOT_BLOCK_SIZE, clear_boot_block};
 use crate::storage::disks::table::{self, PartitionEntry};

@@ -7,11 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_plan::disks::Disk;
-use machine_plan::layout::SystemVolume;
-use machine_plan::mirror::rebuild::{MirrorObservation, RebuildDiskSelectors, RebuildPlan};
-use machine_plan::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
 use machine_plan::render::MIRROR_SELECTORS_FILE;
+use machine_plan::storage::disks::Disk;
+use machine_plan::storage::layout::SystemVolume;
+use machine_plan::storage::mirror::rebuild::{
+    MirrorObservation, RebuildDiskSelectors, RebuildPlan,
+};
+use machine_plan::storage::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
 
 use super::assembly::inspect_disks;
 use super::{DISKS_FILE, REQUEST_FILE, copy, read_json, record, runtime_file};

@@ -1,7 +1,7 @@
 //! Stores the record of a mirror's current disks in an EFI variable.
 
-use machine_plan::mirror::MirrorId;
-use machine_plan::mirror::record::MirrorRecord;
+use machine_plan::storage::mirror::MirrorId;
+use machine_plan::storage::mirror::record::MirrorRecord;
 
 use super::{read_json, runtime_file};
 use crate::files;

@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use machine_config::{DataVolume, MachineConfig};
-use machine_plan::disks::{UNFINISHED_VOLUME_NAME, VolumeLocation, locate_encrypted_volume};
-use machine_plan::layout::SystemVolume;
 use machine_plan::render::ETCD_DATA_DIR;
+use machine_plan::storage::disks::{
+    UNFINISHED_VOLUME_NAME, VolumeLocation, locate_encrypted_volume,
+};
+use machine_plan::storage::layout::SystemVolume;
 
 use super::create_partition;
 use crate::storage::disks::{self, table};

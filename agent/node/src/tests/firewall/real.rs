@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use machine_plan::observed::PodRoute;
+use machine_plan::reconcile::observed::PodRoute;
 
 use super::*;
 use crate::testing::space::DROP_TIMEOUT;

@@ -1,6 +1,6 @@
 //! Runs this release's etcd and API server on data stored by an earlier release.
 
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
+use machine_plan::etcd::operation::{EtcdOperationKind, RecoverySource};
 use sha2::{Digest, Sha256};
 
 use super::{STORED, ledger, rotated_ledger};

@@ -1,11 +1,11 @@
 //! Keeps the boot entries and kernel images of a mirror's two boot partitions equal
-//! (see `machine_plan::mirror::boot_entries`).
+//! (see `machine_plan::upgrade::mirrored_boot_entries`).
 
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use machine_plan::boot_entries::next_entry_to_boot;
-use machine_plan::mirror::boot_entries::{self as plan, BootEntryChange};
+use machine_plan::upgrade::boot_entries::next_entry_to_boot;
+use machine_plan::upgrade::mirrored_boot_entries::{self as plan, BootEntryChange};
 
 use super::esp::{self, MountedEsp};
 use super::{add_entry, list_and_repair_entries, remove_entry, rename_entry};

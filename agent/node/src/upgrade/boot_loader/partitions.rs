@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use machine_plan::layout::SystemVolume;
+use machine_plan::storage::layout::SystemVolume;
 
 use super::esp::{BOOT_PARTITION_EFI_VARIABLE, MountedEsp};
 use super::mirror;

@@ -64,7 +64,7 @@ pub fn check_secure_boot_signer(image: &Path, running: &Path) -> anyhow::Result<
 
 /// Returns the SHA-256 of each certificate that may sign kernel modules, or `None` if Secure Boot is off.
 pub fn secure_boot_certificate_digests() -> Option<Vec<String>> {
-    let digest = |der: &Vec<u8>| machine_plan::digest::digest(der);
+    let digest = |der: &Vec<u8>| machine_plan::formats::digest::digest(der);
     is_secure_boot_enabled().then(|| trusted_certificates().iter().map(digest).collect())
 }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use machine_config::KubernetesVersion;
-use machine_plan::minor_versions::{OsImageVersions, PinnedVersions};
-use machine_plan::release::ReleaseManifest;
+use machine_plan::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
+use machine_plan::upgrade::release::ReleaseManifest;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
 

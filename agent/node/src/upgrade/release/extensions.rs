@@ -2,9 +2,9 @@
 
 use anyhow::{Context, anyhow};
 use machine_config::MachineConfig;
-use machine_plan::boot_entries::BootEntry;
 use machine_plan::extensions::{ExtensionSet, ExtensionState};
-use machine_plan::trial::HealthSnapshot;
+use machine_plan::health::snapshot::HealthSnapshot;
+use machine_plan::upgrade::boot_entries::BootEntry;
 
 use super::InstalledVersions;
 use crate::extensions::{ExtensionStore, TrustedKeys};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use futures_util::{Stream, StreamExt};
-use machine_plan::release::ReleaseManifest;
+use machine_plan::upgrade::release::ReleaseManifest;
 use machined_proto::v1::PrepareUpgradeRequest;
 use machined_proto::v1::prepare_upgrade_request::Part;
 use sha2::{Digest, Sha256};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_plan::release::TargetPartition;
+use machine_plan::upgrade::release::TargetPartition;
 
 use super::write::uuid_matches_root_hash;
 use crate::host::programs;

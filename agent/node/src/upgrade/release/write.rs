@@ -12,8 +12,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use data_encoding::HEXLOWER;
-use machine_plan::boot_entries::{self, BootEntry, BootTarget, GatewayAndPeerReachability};
-use machine_plan::release::{ReleaseManifest, ReleasePart};
+use machine_plan::health::snapshot::GatewayAndPeerReachability;
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootTarget};
+use machine_plan::upgrade::release::{ReleaseManifest, ReleasePart};
 use rustix::fs::{Advice, fadvise, statvfs};
 use sha2::{Digest, Sha256};
 
@@ -339,7 +340,7 @@ fn install_kernel_image(
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::release::PartDestination;
+    use machine_plan::upgrade::release::PartDestination;
 
     use super::*;
 

@@ -4,10 +4,11 @@
 use std::net::IpAddr;
 
 use machine_config::Role;
-use machine_plan::minor_versions::{parse_minor_version, skew};
+use machine_plan::formats::minor_version::parse_minor_version;
 use machine_plan::rollout::{
     GateObjectCounts, GateState, ListedMachine, MachineAndNodeList, RolloutGate,
 };
+use machine_plan::upgrade::minor_versions::skew;
 use serde_json::Value;
 
 use crate::kube::{

@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use futures_util::{Stream, StreamExt, stream};
-use machine_plan::digest::digest;
-use machine_plan::release::{ReleaseManifest, ReleaseManifestError, insufficient_space_message};
+use machine_plan::formats::digest::digest;
+use machine_plan::upgrade::release::{
+    ReleaseManifest, ReleaseManifestError, insufficient_space_message,
+};
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
 use sha2::{Digest, Sha256};

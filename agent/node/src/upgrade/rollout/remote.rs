@@ -15,16 +15,16 @@ use futures_util::StreamExt;
 use machine_config::{Role, RotationScope, SigningKeys, WorkerCertAndKey};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
-use machine_plan::api_states::{OsUpgradeState, StageVerdict};
-use machine_plan::digest::digest;
-use machine_plan::release::OsVersion;
+use machine_plan::formats::api_states::{OsUpgradeState, StageVerdict};
+use machine_plan::formats::digest::digest;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::formats::stable_text::operation_end_reason;
+use machine_plan::reconcile::stage::Stage;
 use machine_plan::rollout::{
     LEADER_LEASE, MachineProgress, MachineStatusReport, MachineUpgradeState, OperationInProgress,
     PreflightReply, RequestOutcome, Rollout, STAGES_REQUIRED_FOR_HEALTH, TargetMinorVersions,
     TrialBootState,
 };
-use machine_plan::stable_text::operation_end_reason;
-use machine_plan::stages::Stage;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use machined_proto::v1::prepare_upgrade_request::Part;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use machine_plan::boot_entries::{self, BootEntry, BootEntryStatus};
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootEntryStatus};
 
 use super::counted_entry_name;
 use crate::host::journal::to_truncated_single_line;
@@ -73,7 +73,8 @@ pub(super) fn delete_stored_reason() {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::boot_entries::{BootTarget, GatewayAndPeerReachability};
+    use machine_plan::health::snapshot::GatewayAndPeerReachability;
+    use machine_plan::upgrade::boot_entries::BootTarget;
 
     use super::*;
     use crate::upgrade::boot_loader::add_entry;

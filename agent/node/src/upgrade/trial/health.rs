@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use machine_config::MachineConfig;
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
+use machine_plan::health::snapshot::HealthSnapshot;
 use machine_plan::render::{API_SERVER_PORT, ETCD_CLIENT_PORT};
-use machine_plan::trial::{
-    AGENT_UNIT, API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, HealthSnapshot,
-    KUBELET_CHECK_NAME, MACHINE_API_CHECK_NAME,
+use machine_plan::upgrade::trial::{
+    AGENT_UNIT, API_SERVER_CHECK_NAME, ETCD_CHECK_NAME, HealthSample, KUBELET_CHECK_NAME,
+    MACHINE_API_CHECK_NAME,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};

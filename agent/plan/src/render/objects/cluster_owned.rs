@@ -7,8 +7,8 @@ use machine_config::MachineConfig;
 use serde_json::{Value, json};
 
 use super::{CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, coredns, proxy};
-use crate::action::format_kind_and_name;
-use crate::digest::digest;
+use crate::formats::digest::digest;
+use crate::render::format_kind_and_name;
 
 /// Describes an object that users may change or delete once it has been applied. A deleted object
 /// is recreated only when its config changes.

@@ -7,7 +7,7 @@ use machine_config::MachineConfig;
 use serde_json::Value;
 
 use super::{object_identity, parse_user_manifests};
-use crate::action::format_kind_and_name;
+use crate::render::format_kind_and_name;
 
 /// The kinds that are never deleted automatically, because that would also delete other objects or
 /// data.

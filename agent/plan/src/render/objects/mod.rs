@@ -7,7 +7,6 @@ mod coredns;
 mod dropped;
 mod proxy;
 mod rbac;
-mod time;
 mod token;
 
 use std::collections::BTreeSet;
@@ -17,15 +16,13 @@ use machine_config::{ClusterSecrets, MachineConfig};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::action::format_kind_and_name;
-use crate::yaml;
+use crate::formats::yaml;
 
 pub use cluster_owned::{
     AppliedDigests, ApplyDecision, UserEditableObject, decide_apply, object_key,
     user_editable_objects,
 };
 pub use dropped::{EarlierConfig, ObjectRemovedFromConfig, objects_removed_from_config};
-pub(crate) use time::rfc3339;
 pub use token::{
     BootstrapToken, InvalidTokenError, TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id,
     kubeadm_join_command, token_secret_name,
@@ -208,4 +205,19 @@ fn service_account(name: &str) -> Value {
         "kind": "ServiceAccount",
         "metadata": { "name": name, "namespace": SYSTEM_NAMESPACE, "labels": { "k8s-app": name } },
     })
+}
+
+/// Formats a Kubernetes object's identity as "Kind namespace/name", or "Kind name" if it has no
+/// namespace.
+pub fn format_kind_and_name(object: &Value) -> String {
+    let text = |pointer| {
+        object
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or("")
+    };
+    match text("/metadata/namespace") {
+        "" => format!("{} {}", text("/kind"), text("/metadata/name")),
+        namespace => format!("{} {namespace}/{}", text("/kind"), text("/metadata/name")),
+    }
 }

@@ -7,7 +7,7 @@ use super::rbac::{
     cluster_role_binding, group_subject, reader_role_and_binding, service_account_subject,
 };
 use super::{JOINING_NODES_GROUP, SYSTEM_NAMESPACE, config_map, service_account};
-use crate::digest::digest;
+use crate::formats::digest::digest;
 use crate::render::images::{self, ImageAndBinary};
 use crate::render::kubelet::merge_patch;
 use crate::render::static_pods::needs_dual_stack_gate;

@@ -8,8 +8,8 @@ use data_encoding::BASE64;
 use machine_pki::Secret;
 use serde_json::{Map, Value, json};
 
-use super::time::rfc3339;
 use super::{JOINING_NODES_GROUP, SYSTEM_NAMESPACE};
+use crate::formats::time::rfc3339;
 
 /// The valid usages of a bootstrap token. `authentication` lets a joining node request its
 /// certificate, and `signing` lets the node verify the cluster's identity.

@@ -9,7 +9,7 @@ fn zfs(id: &str) -> ExtensionSet {
 }
 
 /// Returns three control planes and four workers. cp2, w1 and w3 run build `a` of zfs.
-fn machines(version: crate::release::OsVersion) -> Vec<SimulatedMachine> {
+fn machines(version: crate::formats::os_version::OsVersion) -> Vec<SimulatedMachine> {
     let mut machines = cluster(0, 3, 4);
     for one in &mut machines {
         one.report.running = version;

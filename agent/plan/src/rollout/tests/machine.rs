@@ -11,12 +11,12 @@ use super::super::{
     TrialBootState,
 };
 use crate::extensions::ExtensionSet;
-use crate::key_rotation::RotationPass;
-use crate::minor_versions::{
+use crate::formats::os_version::OsVersion;
+use crate::health::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
+use crate::pki::key_rotation::RotationPass;
+use crate::upgrade::minor_versions::{
     DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus, VersionedComponent,
 };
-use crate::release::OsVersion;
-use crate::trial_rules::{TrialCheckResult, TrialResult, TrialTimeouts};
 
 /// A failure that a test injects into a simulated machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use super::machine::SimulatedMachine;
 use super::*;
-use crate::minor_versions::{BundledMinorVersions, VersionedComponent};
+use crate::upgrade::minor_versions::{BundledMinorVersions, VersionedComponent};
 
 fn minor_upgrade_request(kubernetes: Option<u16>, etcd: Option<u16>) -> RolloutRequest {
     let release = Some(BundledMinorVersions {

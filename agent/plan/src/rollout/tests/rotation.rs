@@ -7,8 +7,8 @@ use machine_config::{Role, RotationScope};
 use super::machine::SimulatedMachine;
 use super::world::{World, cluster, listing, rollout_request, start_rollout};
 use super::*;
-use crate::key_rotation::RotationPass::{Forget, Issue, Staged, Trust};
-use crate::key_rotation::{RotationApproval, RotationPass};
+use crate::pki::key_rotation::RotationPass::{Forget, Issue, Staged, Trust};
+use crate::pki::key_rotation::{RotationApproval, RotationPass};
 
 impl World {
     pub(super) fn check_rotation_gate(&self, step: RotationStep) -> Result<(), String> {

@@ -11,9 +11,10 @@ use machine_config::Role;
 
 use super::super::*;
 use super::machine::{SimulatedMachine, new_version};
-use crate::key_rotation::RotationApproval;
-use crate::minor_versions::{MinorUpgrade, VersionedComponent};
+use crate::formats::api_states::RolloutPhase;
+use crate::pki::key_rotation::RotationApproval;
 use crate::rollout::RolloutCommandError;
+use crate::upgrade::minor_versions::{MinorUpgrade, VersionedComponent};
 
 /// Seconds between two reconcile passes.
 pub(super) const PASS_SECONDS: u64 = 5;

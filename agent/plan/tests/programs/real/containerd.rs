@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use machine_plan::files::RenderedFile;
+use machine_plan::render::files::RenderedFile;
 use nix::sched::{CloneFlags, unshare};
 use tempfile::TempDir;
 

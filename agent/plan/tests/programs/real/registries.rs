@@ -15,7 +15,7 @@ use machine_pki::{
     CaKind, CertificateAuthority, IssuedCertificate, LeafCertificateSpec, Secret, TlsUsage,
     inspect_certificate_der,
 };
-use machine_plan::desired::DesiredState;
+use machine_plan::reconcile::desired::DesiredState;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;

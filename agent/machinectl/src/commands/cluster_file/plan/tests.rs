@@ -1,4 +1,4 @@
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutPhase;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 mod mistakes;

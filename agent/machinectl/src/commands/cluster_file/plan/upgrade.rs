@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use machine_config::Role;
-use machine_plan::release::OsVersion;
-use machine_plan::rollout::RolloutPhase;
+use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::formats::os_version::OsVersion;
 
 use super::{Action, BlockerKind, Phase, Planner, Step};
 

@@ -6,13 +6,15 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use machine_plan::backup::BackupRunResult;
-use machine_plan::desired::DesiredState;
+use machine_plan::etcd::backup::BackupRunResult;
+use machine_plan::etcd::membership::{EtcdMember, MemberId};
+use machine_plan::etcd::snapshot::{read_snapshot_minor_versions, sample_encrypted_values};
 use machine_plan::facts::HostFacts;
-use machine_plan::membership::{EtcdMember, MemberId};
-use machine_plan::observed::{FileSystemSpace, Probe};
-use machine_plan::render::{DEFAULT_EMBEDDED_ETCD_MINOR, ENCRYPTED_ETCD_VALUE_PREFIX};
-use machine_plan::snapshot::{read_snapshot_minor_versions, sample_encrypted_values};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
+use machine_plan::storage::disk_space::FileSystemSpace;
+use machine_plan::upgrade::minor_versions::DEFAULT_EMBEDDED_ETCD_MINOR;
 use sha2::{Digest, Sha256};
 
 use crate::etcd::backup::folder::BackupDirectory;
@@ -222,7 +224,7 @@ async fn backup_is_verified_recorded_and_pruned_but_skipped_if_no_cluster_data_o
     // The job is based on a stale observation: another machine has started a backup since.
     let late = fixture.take_backup(|job| job.over = Some(1)).await;
     assert!(late.early && fixture.backup_names() == [kept.name.clone()]);
-    let taking = machine_plan::backup::BackupInProgress {
+    let taking = machine_plan::etcd::backup::BackupInProgress {
         member: MemberId(7),
         since: kept.taken,
     };

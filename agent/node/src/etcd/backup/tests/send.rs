@@ -5,8 +5,8 @@ use std::path::Path;
 
 use machine_config::S3BackupStore;
 use machine_pki::Secret;
-use machine_plan::backup::{BackupRunResult, S3Target};
-use machine_plan::membership::MemberId;
+use machine_plan::etcd::backup::{BackupRunResult, S3Target};
+use machine_plan::etcd::membership::MemberId;
 
 use super::{NOON, fake_backup, put};
 use crate::etcd::backup::BackupJobExecutor;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
-use machine_plan::etcd_health::{CLUSTER_WIDE_ALARM_MEMBER_ID, NOSPACE_ALARM};
-use machine_plan::membership::MemberId;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::health::{CLUSTER_WIDE_ALARM_MEMBER_ID, NOSPACE_ALARM};
+use machine_plan::etcd::membership::MemberId;
+use machine_plan::health::probe::Probe;
 
 use super::machines::{Machines, spawn_agent};
 use crate::etcd::cluster::EtcdClient;
@@ -77,15 +77,16 @@ async fn full_etcd_recovers_space_and_corruption_alarm_is_reported() {
     let mut etcd = cluster.observe_members_alarms_and_lock(&at).await;
     assert!(etcd.has_nospace_alarm());
     let member = etcd.members[0].member.clone();
-    let member_status =
-        |etcd: &mut machine_plan::etcd_health::ObservedEtcdCluster| match &mut etcd.members[0].told
-        {
-            Probe::Seen(member_status) => {
-                member_status.quota_bytes = QUOTA;
-                member_status.clone()
-            }
-            other => panic!("{other:?}"),
-        };
+    let member_status = |etcd: &mut machine_plan::etcd::health::ObservedEtcdCluster| match &mut etcd
+        .members[0]
+        .told
+    {
+        Probe::Seen(member_status) => {
+            member_status.quota_bytes = QUOTA;
+            member_status.clone()
+        }
+        other => panic!("{other:?}"),
+    };
     member_status(&mut etcd);
     assert!(
         etcd.reason_not_to_disarm_alarm(member.id, NOSPACE_ALARM)

@@ -1,11 +1,11 @@
 //! Tests the maintenance lock in a real etcd: acquiring, renewing, releasing, and taking it over
 //! from a removed member.
 
-use machine_plan::maintenance_lock::{
+use machine_plan::etcd::maintenance_lock::{
     LockPurpose, LockStatus, MaintenanceLock, ObservedLock, lock_status,
 };
-use machine_plan::membership::MemberId;
-use machine_plan::observed::Probe;
+use machine_plan::etcd::membership::MemberId;
+use machine_plan::health::probe::Probe;
 
 use super::machines::Machines;
 use crate::etcd::cluster::MembersReport;
@@ -146,8 +146,8 @@ async fn maintenance_lock_is_exclusive_until_released_or_holder_is_removed() {
     );
 }
 
-fn other_member(own: MemberId) -> machine_plan::membership::EtcdMember {
-    machine_plan::membership::EtcdMember {
+fn other_member(own: MemberId) -> machine_plan::etcd::membership::EtcdMember {
+    machine_plan::etcd::membership::EtcdMember {
         id: MemberId(own.0 ^ 1),
         name: "another".to_owned(),
         peer_urls: Vec::new(),

@@ -8,15 +8,17 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use machine_config::ConfigBundle;
-use machine_plan::action::Action;
-use machine_plan::desired::DesiredState;
-use machine_plan::etcd_operation::EtcdOperationKind;
+use machine_plan::etcd::membership::EtcdMember;
+use machine_plan::etcd::operation::EtcdOperationKind;
 use machine_plan::facts::HostFacts;
-use machine_plan::files::RenderedFile;
-use machine_plan::membership::EtcdMember;
-use machine_plan::observed::{EtcdRestoreProgress, ObservedFile, ObservedState, Probe};
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::desired::DesiredState;
+use machine_plan::reconcile::observed::{EtcdRestoreProgress, ObservedFile, ObservedState};
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
+use machine_plan::render::files::RenderedFile;
 
 use crate::etcd::cluster::{EtcdClient, MembersReport, MembersToQuery, stored_peer_addresses};
 use crate::etcd::data::EtcdDataDir;
@@ -362,7 +364,9 @@ impl EtcdMachine {
         let manifest = self.desired().etcd.start.unwrap();
         let written = std::fs::read_to_string(self.manifest()).unwrap();
         let manifest = RenderedFile {
-            content: machine_plan::files::FileContent::Secret(machine_pki::Secret::new(written)),
+            content: machine_plan::render::files::FileContent::Secret(machine_pki::Secret::new(
+                written,
+            )),
             ..manifest
         };
         let args = arguments(&manifest);

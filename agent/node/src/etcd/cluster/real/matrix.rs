@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use machine_plan::action::Action;
-use machine_plan::etcd_operation::EtcdOperationKind;
-use machine_plan::maintenance_lock::is_lock_renewal;
-use machine_plan::membership::MemberId;
-use machine_plan::observed::Probe;
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
+use machine_plan::etcd::maintenance_lock::is_lock_renewal;
+use machine_plan::etcd::membership::MemberId;
+use machine_plan::etcd::operation::EtcdOperationKind;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
 
 use super::machines::{CLUSTER_TIMEOUT, EtcdMachine, Machines, alternate_address, spawn_agent};
 use crate::crash_matrix::{assert_tested_cells, disk, kind};
@@ -88,7 +89,10 @@ impl EtcdMachine {
     }
 
     /// Returns the member IDs under which `other` lists this machine, and whether each is a voter.
-    async fn listed_by(&self, other: &Self) -> Vec<(machine_plan::membership::MemberId, bool)> {
+    async fn listed_by(
+        &self,
+        other: &Self,
+    ) -> Vec<(machine_plan::etcd::membership::MemberId, bool)> {
         let at = [other.address()].into();
         let url = self.desired().etcd.peer_url;
         let listed = async {

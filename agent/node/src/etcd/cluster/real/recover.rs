@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
-use machine_plan::etcd_operation::{EtcdOperationKind, RecoverySource};
-use machine_plan::observed::Probe;
-use machine_plan::recovery::EtcdRecoveryContext;
+use machine_plan::etcd::operation::{EtcdOperationKind, RecoverySource};
+use machine_plan::etcd::recovery::EtcdRecoveryContext;
+use machine_plan::health::probe::Probe;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
 

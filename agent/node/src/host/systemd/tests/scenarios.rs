@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use machine_plan::observed::{ObservedUnit, Probe};
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::observed::ObservedUnit;
 
 use super::bench::{Behaviour, Bench};
 

@@ -1,6 +1,6 @@
 //! Tests releasing leader election leases against a real API server. Run them with `just adapters`.
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use serde_json::{Value, json};
 
 use super::super::{release_controller_leases, wait_for_api_server_exit};

@@ -1,7 +1,7 @@
 //! Tests the taint that keeps workloads off a node until its CoreDNS pod is ready, against a real
 //! API server. Run them with `just adapters`.
 
-use machine_plan::observed::Probe;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::DNS_NOT_READY_TAINT;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 use machine_plan::render::{
     ObjectRemovedFromConfig, UserEditableObject, object_key, unwanted_addon_objects,
 };

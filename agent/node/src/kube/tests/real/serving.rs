@@ -6,11 +6,13 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use futures_util::{Stream, StreamExt};
 use machine_pki::{TlsUsage, inspect_certificate};
-use machine_plan::action::Action;
-use machine_plan::observed::{ObservedState, Probe};
-use machine_plan::serving::KUBELET_SERVING_SIGNER;
-use machine_plan::stages::{Stage, plan_single_stage};
-use machine_plan::verdict::Verdict;
+use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::action::Action;
+use machine_plan::reconcile::observed::ObservedState;
+use machine_plan::reconcile::serving::KUBELET_SERVING_SIGNER;
+use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::stages::plan_single_stage;
+use machine_plan::reconcile::verdict::Verdict;
 use serde_json::json;
 
 use crate::crash_matrix::{assert_tested_cells, kind};

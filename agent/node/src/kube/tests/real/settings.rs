@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use machine_plan::files::RenderedFile;
+use machine_plan::render::files::RenderedFile;
 
 use crate::testing::control_plane::{ControlPlane, stdout_of};
 use crate::testing::within;

@@ -1,7 +1,7 @@
 //! Joins an upstream kubeadm and kubelet to a machined cluster with a token that the agent created.
 //! Run it with `just adapters`.
 
-use machine_plan::release::OsVersion;
+use machine_plan::formats::os_version::OsVersion;
 use std::time::Duration;
 
 use machine_pki::{inspect_certificate, random_bootstrap_token};

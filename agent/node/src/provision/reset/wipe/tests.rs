@@ -2,8 +2,8 @@
 mod real {
     use std::os::unix::fs::FileExt;
 
-    use machine_plan::disks::{DiskContents, DiskPartition};
-    use machine_plan::layout::PENDING_WIPE_NAME;
+    use machine_plan::storage::disks::{DiskContents, DiskPartition};
+    use machine_plan::storage::layout::PENDING_WIPE_NAME;
 
     use super::super::*;
     use crate::storage::layout::find_partition;

@@ -2,8 +2,8 @@
 mod real {
     use std::path::PathBuf;
 
-    use machine_plan::disks::{Disk, DiskContents};
-    use machine_plan::layout::{PENDING_WIPE_NAME, SystemVolume};
+    use machine_plan::storage::disks::{Disk, DiskContents};
+    use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
 
     use super::super::*;
     use crate::storage::layout::{self, MirrorSpec};

@@ -1,8 +1,7 @@
 //! Upgrades a machine with two boot partitions, with a power cut after every disk step.
 
-use machine_plan::boot_entries::{
-    BootEntry, BootEntryStatus, BootTarget, GatewayAndPeerReachability,
-};
+use machine_plan::health::snapshot::GatewayAndPeerReachability;
+use machine_plan::upgrade::boot_entries::{BootEntry, BootEntryStatus, BootTarget};
 
 use super::*;
 use crate::durable::steps;

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use machine_pki::PkiError;
-use machine_plan::release::ParseOsVersionError;
+use machine_plan::formats::os_version::ParseOsVersionError;
 use tonic::Status;
 
 use crate::error::format_error_chain;

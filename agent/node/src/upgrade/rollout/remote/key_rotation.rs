@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use machine_config::{RotationScope, SigningKeys};
-use machine_plan::key_rotation::{KeyRotationState, RotationPass};
+use machine_plan::pki::key_rotation::{KeyRotationState, RotationPass};
 use machine_plan::rollout::{
     ListedMachine, MachineProgress, MachineStatusReport, RequestOutcome, RotationProgress,
     RotationStep,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use machine_plan::minor_versions::{
+use machine_plan::rollout::{MachineProgress, RequestOutcome, RolloutSettings};
+use machine_plan::upgrade::minor_versions::{
     BundledMinorVersions, DesiredAndRunningMinor, MinorUpgrade, MinorVersionStatus,
 };
-use machine_plan::rollout::{MachineProgress, RequestOutcome, RolloutSettings};
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::Code;

@@ -1,0 +1,4 @@
+//! Decisions about a node's pods: drains and pod placement.
+
+pub mod drain;
+pub mod pod_placement;

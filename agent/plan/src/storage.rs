@@ -1,0 +1,7 @@
+//! Decisions about disks: selection, the partition layout, the RAID1 mirror and encryption.
+
+pub mod disk_space;
+pub mod disks;
+pub mod encryption;
+pub mod layout;
+pub mod mirror;
