@@ -9,7 +9,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
 use crate::time::{parse_certificate_lifetime, parse_duration, parse_timeout};
 
 mod apply;
-mod cluster_file;
+mod apply_config;
+mod cluster;
 mod context;
 mod etcd;
 pub mod examples;
@@ -28,11 +29,12 @@ mod support;
 mod token;
 mod upgrade;
 
-pub use apply::{ApplyArgs, ApplyModeArg};
-pub use cluster_file::{
+pub use apply::{
     ApplyClusterArgs, ClusterFileArgs, ClusterPlanArgs, DiffClusterArgs, GenClusterArgs,
     GenSeedArgs,
 };
+pub use apply_config::{ApplyArgs, ApplyModeArg};
+pub use cluster::{CreateClusterArgs, LocalClusterCommand, StartClusterArgs, VmHardware};
 pub use context::{AddContextArgs, ClientRole, ContextCommand};
 pub use etcd::{
     AlarmsAction, AlarmsArgs, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
@@ -321,7 +323,7 @@ pub enum Command {
     Context(ContextCommand),
     /// Manage local clusters of QEMU virtual machines.
     #[command(subcommand)]
-    Cluster(crate::cluster::args::LocalClusterCommand),
+    Cluster(LocalClusterCommand),
     /// Print a shell completion script.
     #[command(name = "completion", alias = "completions")]
     Completions {

@@ -2,8 +2,9 @@
 //! ones.
 
 mod apply;
+mod apply_config;
 mod bootstrap;
-mod cluster_file;
+pub(crate) mod cluster;
 mod completions;
 mod config;
 mod context;
@@ -28,7 +29,6 @@ mod render;
 mod reset;
 mod rollout;
 mod rotate;
-mod rotate_keys;
 mod services;
 mod status;
 mod support;
@@ -51,8 +51,8 @@ use crate::failure::Failure;
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let common = &cli.common;
     match cli.command {
-        Command::Diff(args) => Box::pin(cluster_file::diff(common, args)).await,
-        Command::Apply(args) => Box::pin(cluster_file::apply(common, args)).await,
+        Command::Diff(args) => Box::pin(apply::diff(common, args)).await,
+        Command::Apply(args) => Box::pin(apply::apply(common, args)).await,
         Command::Gen(command) => generate::run(common, command),
         Command::Import(command) => import::run(command),
         Command::Images { documents, output } => {
@@ -66,7 +66,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
             output,
         } => validate::run(&documents, no_secrets, output),
         Command::Render(args) => render::run(&args),
-        Command::ApplyConfig(args) => apply::run(common, args).await,
+        Command::ApplyConfig(args) => apply_config::run(common, args).await,
         Command::Install(args) => install::run(common, args).await,
         Command::Media(args) => media::write_custom_installer_image(&args),
         Command::Confirm { generation } => {
@@ -99,7 +99,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
             power::cancel_pending_operation(common, order.unwrap_or_default()).await
         }
         Command::Context(command) => context::run(common, command),
-        Command::Cluster(command) => crate::cluster::run(common, command).await,
+        Command::Cluster(command) => cluster::run(common, command).await,
         Command::Completions { shell } => completions::print_completions(shell),
         Command::Man { folder } => completions::write_man_pages(&folder),
         Command::Version { output } => version::run(common, output).await,

@@ -6,7 +6,7 @@ use machine_pki::TrustBundle;
 use machined_proto::v1::KubeconfigResponse;
 use serde_json::{Map, Value, json};
 
-use crate::cluster;
+use crate::commands::cluster;
 use crate::failure::Failure;
 use crate::target::Target;
 

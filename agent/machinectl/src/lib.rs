@@ -9,7 +9,6 @@
 
 pub mod args;
 pub mod client;
-pub mod cluster;
 pub mod cluster_file;
 mod commands;
 pub mod context;

@@ -1,63 +1,161 @@
-//! Command-line arguments of `machinectl apply-config`.
+//! Command-line arguments of the commands that work with a cluster file.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum, ValueHint};
+use clap::{Args, ValueHint};
 
 use super::OutputArgs;
-use crate::time::parse_duration;
+use crate::secrets_file::SecretsKeyArgs;
+use crate::time::{parse_certificate_lifetime, parse_duration};
 
-/// When a config takes effect.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum ApplyModeArg {
-    /// Apply the config immediately.
-    #[default]
-    Auto,
-    /// Apply the config at the next boot.
-    Staged,
-    /// Apply the config immediately, and revert it unless `machinectl confirm` follows in time.
-    Try,
-}
-
-/// Arguments of `machinectl apply-config`.
+/// The cluster file that a command reads, and the source of its secrets.
 #[derive(Debug, Args)]
-pub struct ApplyArgs {
-    /// Machine config file. May be repeated: each config is sent to the machine with that hostname.
-    #[arg(short, long = "file", required = true, value_name = "FILE", num_args = 1.., value_hint = ValueHint::FilePath)]
-    pub files: Vec<PathBuf>,
-    /// Cluster secrets file, if the machine config does not include the secrets.
+pub struct ClusterFileArgs {
+    /// Cluster file. Use `-` for stdin.
+    #[arg(short, long, value_name = "FILE", default_value = "cluster.yaml", value_hint = ValueHint::FilePath)]
+    pub file: PathBuf,
+    /// Cluster secrets file, instead of the one that the cluster file names. Use `-` for stdin.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// The extension files.
+    /// File with the age private key that decrypts the secrets. Defaults to $MACHINECTL_IDENTITY, or else $SOPS_AGE_KEY_FILE.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub identity: Option<PathBuf>,
+}
+
+impl ClusterFileArgs {
+    /// Returns the keys that decrypt the secrets and the included files.
+    pub fn keys(&self) -> SecretsKeyArgs {
+        SecretsKeyArgs {
+            identity: self.identity.clone(),
+            ..SecretsKeyArgs::default()
+        }
+    }
+}
+
+/// The options that affect the plan, which `diff` and `apply` share.
+#[derive(Debug, Args)]
+pub struct ClusterPlanArgs {
+    /// The cluster file and its secrets.
     #[command(flatten)]
-    pub extensions: super::ExtensionFileArgs,
-    /// When the config takes effect.
-    #[arg(long, value_name = "MODE", default_value = "auto")]
-    pub mode: ApplyModeArg,
-    /// With --mode try, the time until the config is reverted (default 5m). With --wait, the maximum time to wait (default 15m).
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub timeout: Option<Duration>,
-    /// Validate the config and show the changes, without applying them.
-    #[arg(long, conflicts_with = "wait")]
-    pub dry_run: bool,
-    /// Fail unless this is the machine's latest config generation.
-    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "code")]
-    pub expected_generation: u64,
-    /// Enrolment code from the console of an unconfigured machine. Use `-` to be prompted, which keeps the code out of your shell history.
-    #[arg(long, value_name = "CODE")]
-    pub code: Option<String>,
-    /// Allow the config to change the machine's hostname.
+    pub source: ClusterFileArgs,
+    /// Bootstrap the cluster if it is new. Use this for the first run only, never in a recurring job.
     #[arg(long)]
-    pub rename: bool,
-    /// Wait until the config has taken effect, and print progress to stderr. Machines are updated one at a time, in the order given, and
-    /// the command stops at the first timeout.
+    pub bootstrap: bool,
+    /// Enrol a new machine under the name of an existing node or etcd member. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub replace: Vec<String>,
+    /// Install this machine from the installer image although a disk has an installation, whose data may be erased. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub erase_installation: Vec<String>,
+    /// Time of this revision of the cluster file, in RFC 3339 format. Defaults to the time of the checked-out Git commit.
+    #[arg(long, value_name = "TIME")]
+    pub revision_time: Option<jiff::Timestamp>,
+    /// Update or reset machines although their configs come from a newer revision of the cluster file.
     #[arg(long)]
-    pub wait: bool,
-    /// With --wait, update all machines in parallel, even if that restarts components. Use this only for new machines without workloads.
-    #[arg(long, requires = "wait")]
-    pub at_once: bool,
+    pub allow_older_revision: bool,
+    /// Apply configs that accept revoked client certificates again.
+    #[arg(long)]
+    pub drop_revocations: bool,
+    /// Reboot the machines that have settings which need a reboot, one at a time.
+    #[arg(long)]
+    pub reboot: bool,
     /// Output format.
     #[command(flatten)]
     pub output: OutputArgs,
+}
+
+/// Arguments of `machinectl diff`.
+#[derive(Debug, Args)]
+pub struct DiffClusterArgs {
+    /// The options that affect the plan.
+    #[command(flatten)]
+    pub plan: ClusterPlanArgs,
+    /// Exit with code 6 if the cluster differs from the file.
+    #[arg(long)]
+    pub exit_code: bool,
+}
+
+/// Arguments of `machinectl apply`.
+#[derive(Debug, Args)]
+pub struct ApplyClusterArgs {
+    /// The options that affect the plan.
+    #[command(flatten)]
+    pub plan: ClusterPlanArgs,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Directory with a serial console log, NAME.log, for each machine that shows an enrolment code. Without it, you are prompted for the
+    /// codes.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub consoles: Option<PathBuf>,
+    /// How long to wait for unreachable machines, which may still be booting.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    pub wait_for_machines: Duration,
+    /// Maximum time to wait for one machine to install, apply its config or become Ready.
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
+    pub timeout: Duration,
+    /// Maximum time to follow a rollout. The rollout continues in the cluster afterwards.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    pub rollout_timeout: Duration,
+}
+
+/// Arguments of `machinectl gen cluster`.
+#[derive(Debug, Args)]
+pub struct GenClusterArgs {
+    /// Describe the existing cluster whose machine configs are in this directory. Addresses come from -n NAME=ADDRESS, the cluster's
+    /// context, or the configs' static addresses.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath,
+        conflicts_with_all = ["name", "endpoint", "virtual_ip", "control_planes", "etcd_nodes", "workers", "kubernetes_version"])]
+    pub from: Option<PathBuf>,
+    /// Cluster name.
+    #[arg(long, value_name = "NAME", required_unless_present = "from")]
+    pub name: Option<String>,
+    /// Kubernetes API endpoint, as HOST[:PORT]. Defaults to the virtual IP.
+    #[arg(long, value_name = "ENDPOINT", required_unless_present_any = ["from", "virtual_ip"])]
+    pub endpoint: Option<String>,
+    /// Virtual IP that the control planes share. Must be an unused address on their network.
+    #[arg(long, value_name = "ADDRESS")]
+    pub virtual_ip: Option<String>,
+    /// Control planes, as a comma-separated list of HOSTNAME=ADDRESS.
+    #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',', required_unless_present = "from")]
+    pub control_planes: Vec<String>,
+    /// Dedicated etcd machines, as a comma-separated list of HOSTNAME=ADDRESS.
+    #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',')]
+    pub etcd_nodes: Vec<String>,
+    /// Workers, as a comma-separated list of HOSTNAME=ADDRESS.
+    #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',')]
+    pub workers: Vec<String>,
+    /// Kubernetes version. Defaults to the newest minor version.
+    #[arg(long, value_name = "VERSION")]
+    pub kubernetes_version: Option<String>,
+    /// Path of the secrets file, relative to the cluster file. The command does not create the secrets.
+    #[arg(long, value_name = "FILE", default_value = "secrets.sops.yaml", value_hint = ValueHint::FilePath)]
+    pub secrets: String,
+    /// Output file. Use `-` for stdout.
+    #[arg(short, long, value_name = "FILE", default_value = "cluster.yaml", value_hint = ValueHint::FilePath)]
+    pub output: PathBuf,
+    /// Overwrite an existing file, and keep a backup of it.
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Arguments of `machinectl gen seed`.
+#[derive(Debug, Args)]
+pub struct GenSeedArgs {
+    /// The machine's name in the cluster file.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// The cluster file and its secrets.
+    #[command(flatten)]
+    pub source: ClusterFileArgs,
+    /// Validity of the enrolment bundle.
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_certificate_lifetime)]
+    pub ttl: Duration,
+    /// Output file. Defaults to NAME-seed.iso.
+    #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub output: Option<PathBuf>,
+    /// Overwrite an existing file.
+    #[arg(long)]
+    pub force: bool,
 }

@@ -1,417 +1,214 @@
-//! `machinectl apply-config`: matches config files to machines, applies them, and enrols machines
-//! that have no config yet.
+//! `machinectl diff` and `machinectl apply`, which make a cluster match its cluster file.
+//!
+//! `survey` observes the machines, `plan` turns the observation into steps without any I/O,
+//! `report` prints the plan, and `execute` carries out one phase of it. `apply` surveys again after
+//! every phase and stores nothing, so it can be interrupted and run again at any point.
 
-mod key_rotation;
+mod compare;
+mod confirmation;
+mod converge;
+mod enrol;
+mod erased_disks;
+mod execute;
+mod extensions;
+mod installer;
+mod observed;
+mod plan;
+mod report;
+mod restarts;
+mod retired_keys;
+mod revision;
+mod survey;
 
-use std::io::Write;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use jiff::Timestamp;
-use machine_pki::code::EnrolmentCode;
-use machined_proto::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
-use serde_json::{Value, json};
+use machine_config::cluster_file::MachineEntry;
+use machine_plan::upgrade::minor_versions::VersionedComponent;
+
+pub(super) use converge::apply;
 
 use super::extension::delivery::Delivery;
-use crate::args::{ApplyArgs, ApplyModeArg, GlobalArgs};
-use crate::client::ClientTimeouts;
-use crate::documents::{self, ConfigDocument};
-use crate::enrol;
-use crate::failure::Failure;
-use crate::fleet::{self, MachineOutcome};
-use crate::output::{self, format_table, pluralize, yes_or_no};
+use crate::args::{ClusterPlanArgs, DiffClusterArgs, GlobalArgs};
+use crate::client::ApiConnection;
+use crate::cluster_file::{self, ClusterFile};
+use crate::failure::{Failure, FailureKind};
+use crate::identity::{self, ClientCertSpec};
+use crate::output;
 use crate::session::{self, Session};
-use crate::target::{self, ContextNode, Target};
-use crate::time;
-use crate::wait::{self, WaitGoal, WaitOutcome};
+use crate::target::Target;
+use plan::Goal;
 
-/// The default `--timeout` for `--mode try`, after which the config is reverted. It matches the
-/// agent's default.
-const DEFAULT_TRY_TIMEOUT: Duration = Duration::from_secs(300);
-/// The default `--timeout` for `--wait`.
-const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(900);
+/// The end of the user name in this command's client certificate. Machines record the name with
+/// each config generation, which is how a change by another command is recognized as drift.
+const USER_SUFFIX: &str = " via apply";
 
-struct ApplyConfigResult {
-    enrolled: bool,
-    response: ApplyConfigResponse,
-    /// The state that the machine reached, if `--wait` was given.
-    reached: Option<WaitOutcome>,
+/// The validity of the client certificate, which exists only in memory. It outlasts a rollout.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Prints the differences between the cluster and its file, and changes nothing.
+pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(), Failure> {
+    let cluster = ManagedCluster::open(common, &args.plan)?;
+    let survey = survey::survey(&cluster).await;
+    let plan = plan::plan(&cluster.goal(&args.plan, true), &survey);
+    let value = report::to_json(&cluster, &survey, &plan);
+    output::print_result(args.plan.output.format, &value, || {
+        report::to_text(&cluster, &survey, &plan)
+    })?;
+    report::fail_if_secrets_are_outdated(&plan)?;
+    report::fail_if_machines_were_skipped(&survey, &plan)?;
+    if args.exit_code && report::differs(&survey, &plan) {
+        let message = format!("the cluster differs from {}", cluster.file.path.display());
+        return Err(Failure::new(FailureKind::Differs, message));
+    }
+    Ok(())
 }
 
-/// Runs `machinectl apply-config`.
-pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Failure> {
-    let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
-    let delivery = &Delivery::open(&args.extensions, &documents)?;
-    if let Some(code) = &args.code {
-        let outcomes = vec![enrol_with_code(common, &args, documents, delivery, code).await?];
-        print_results(&args, &outcomes, &[])?;
-        return fleet::report_failures(outcomes);
-    }
-    let session = &Session::open(common)?;
-    let pairs = &match_configs_to_machines(&common.node, session, documents, args.rename)?;
-    let targets: Vec<_> = pairs.iter().map(|(target, _)| target.clone()).collect();
-    let work = |target: Target| {
-        let mut documents = pairs.iter().filter(move |(other, _)| *other == target);
-        let args = &args;
-        async move {
-            let document = documents.next();
-            let (target, document) = document.ok_or_else(|| {
-                Failure::failed("none of the config files to apply matches the target machine")
-            })?;
-            apply_to_machine(session, target, document, delivery, args).await
-        }
-    };
-    if args.mode == ApplyModeArg::Try && args.wait && !args.at_once && targets.len() > 1 {
-        let message = "--mode try --wait supports only one machine: the first machine would revert its config while the command waits for the others";
-        return Err(Failure::usage(message)
-            .with_next_step("try the config on one machine and then apply it to the others, or use --at-once to update all machines in parallel"));
-    }
-    if !args.dry_run {
-        key_rotation::check_control_planes_accept_new_key(session, pairs).await?;
-    }
-    // Apply to one machine at a time, so that a component that the config restarts is not down
-    // everywhere at once.
-    if args.wait && !args.at_once && targets.len() > 1 {
-        let done = fleet::run_sequentially(targets, work).await;
-        print_results(&args, &done.outcomes, &done.not_started)?;
-        return done.into_result(Some(
-            "when the failed machine is healthy, run the same command again: machines that already have their config are not changed"
-                .to_owned(),
-        ));
-    }
-    let outcomes = fleet::run_concurrently(targets, work).await;
-    print_results(&args, &outcomes, &[])?;
-    fleet::report_failures(outcomes)
+/// A cluster file, with the credentials and addresses to reach its machines.
+struct ManagedCluster {
+    file: ClusterFile,
+    /// The time of the file's revision, if it is known.
+    revision: Option<jiff::Timestamp>,
+    /// A session whose context lists the control planes.
+    session: Session,
+    /// The machines that `-n` selects. `None` selects all machines.
+    selected: Option<BTreeSet<String>>,
+    /// The addresses from `-n NAME=ADDRESS`, at which machines are until their config has changed.
+    old_addresses: HashMap<String, Target>,
+    extensions: Delivery,
+    warnings: Vec<String>,
 }
 
-/// Matches each config to its target machine by hostname. A hostname that differs from the
-/// machine's name usually means the wrong file, so it is an error unless `rename` is set.
-pub(super) fn match_configs_to_machines(
-    node_args: &[String],
-    session: &Session,
-    mut documents: Vec<ConfigDocument>,
-    rename: bool,
-) -> Result<Vec<(Target, ConfigDocument)>, Failure> {
-    let context_nodes = &session.context.nodes;
-    let targets = match node_args {
-        // Without -n, the configs' hostnames select the machines.
-        [] => {
-            let names: Vec<String> = documents.iter().map(ConfigDocument::hostname).collect();
-            if let Some(name) = names
-                .iter()
-                .find(|name| !context_nodes.iter().any(|n| n.name == **name))
-            {
-                return Err(Failure::usage(format!(
-                    "context {} has no node named {name}",
-                    session.context.name
-                ))
-                .with_next_step(format!("specify the machine's address: -n {name}=ADDRESS")));
+impl ManagedCluster {
+    fn open(common: &GlobalArgs, args: &ClusterPlanArgs) -> Result<Self, Failure> {
+        let source = &args.source;
+        let file = ClusterFile::read(&source.file, source.secrets.as_deref(), &source.keys())?;
+        crate::wait::hide_in_progress_lines(file.definition.hidden_values());
+        let (mut selected, mut old_addresses) = (BTreeSet::new(), HashMap::new());
+        for text in &common.node {
+            let target = text.parse::<Target>();
+            let target = target.map_err(|error| Failure::usage(error.to_string()))?;
+            let name = target.label().to_owned();
+            if target.name.is_some() {
+                old_addresses.insert(name.clone(), target);
             }
-            target::resolve_targets(&names, context_nodes)?
+            selected.insert(name);
         }
-        node_args => target::resolve_targets(node_args, context_nodes)?,
-    };
-    if targets.len() != documents.len() {
-        return Err(Failure::usage(format!(
-            "the numbers of configs and target machines differ: got {} for {}",
-            pluralize(documents.len(), "config"),
-            pluralize(targets.len(), "machine")
-        ))
-        .with_next_step("give one config per machine, because each has its own hostname"));
-    }
-    if let ([target], [document]) = (targets.as_slice(), documents.as_slice()) {
-        check_hostname_matches(target, context_nodes, document, rename)?;
-        return Ok(targets.into_iter().zip(documents).collect());
-    }
-    let mut pairs = Vec::new();
-    for target in targets {
-        let index = documents
+        let is_listed = |name: &&String| file.definition.machines.iter().any(|m| m.name == **name);
+        if let Some(name) = selected
             .iter()
-            .position(|doc| doc.hostname() == target.label());
-        let index = index.ok_or_else(|| {
-            Failure::usage(format!(
-                "cannot match the target machine to a config: none of the configs has the hostname {}",
-                target.label()
-            ))
-        })?;
-        pairs.push((target, documents.swap_remove(index)));
-    }
-    Ok(pairs)
-}
-
-pub(super) fn check_hostname_matches(
-    target: &Target,
-    context_nodes: &[ContextNode],
-    document: &ConfigDocument,
-    rename: bool,
-) -> Result<(), Failure> {
-    let hostname = document.hostname();
-    let Some(name) = &target.name else {
-        // Two machines with the same hostname would displace each other in the cluster.
-        let other = context_nodes.iter().find(|node| node.name == hostname);
-        let context_target = other.and_then(|node| node.address.parse::<Target>().ok());
-        return match context_target.filter(|context_target| (&context_target.host, context_target.port) != (&target.host, target.port)) {
-            Some(context_target) => Err(Failure::refused(format!(
-                "config {} is for {hostname}, whose address in the context is {}, not {}",
-                document.path.display(),
-                context_target.address(),
-                target.address()
-            ))
-            .with_next_step(format!(
-                "check that this is the right config file; if machine {hostname} has a new address, use -n {hostname}={}",
-                target.host
-            ))),
-            None => Ok(()),
-        };
-    };
-    if rename || *name == hostname {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "config {} is for machine {hostname}, not for {name}",
-        document.path.display()
-    ))
-    .with_next_step(
-        "check that this is the right config file; to rename the machine, add --rename",
-    ))
-}
-
-async fn apply_to_machine(
-    session: &Session,
-    target: &Target,
-    document: &ConfigDocument,
-    delivery: &Delivery,
-    args: &ApplyArgs,
-) -> Result<ApplyConfigResult, Failure> {
-    let connection = session.connect(target).await?;
-    let stream = document.stream.expose().as_bytes();
-    let enrolled = connection.awaits_enrolment();
-    let response = if enrolled {
-        require_auto_mode(args)?;
-        super::rotate_keys::check_keys_of_new_machine(document)?;
-        let generation = enrol::enrol_with_certificate(&connection, stream, args.dry_run).await?;
-        ApplyConfigResponse {
-            generation,
-            changed: !args.dry_run,
-            ..Default::default()
+            .chain(&args.replace)
+            .chain(&args.erase_installation)
+            .find(|name| !is_listed(name))
+        {
+            let message = format!("{} has no machine named {name}", file.path.display());
+            return Err(Failure::usage(message).with_next_step(
+                "give -n, --replace and --erase-installation names from the file's machines",
+            ));
         }
-    } else {
-        let mut machine = connection.machine_client();
-        let call = machine.apply_config(request(args, stream));
-        connection.await_response("apply-config", call).await?
-    };
-    // The machine closes this connection when it leaves maintenance mode.
-    drop(connection);
-    send_extensions(session, target, document, delivery, args).await?;
-    wait_if_requested(session, target, args, response, enrolled).await
-}
-
-/// Runs after the config is accepted, because the config may bring the key that has signed the files.
-async fn send_extensions(
-    session: &Session,
-    target: &Target,
-    document: &ConfigDocument,
-    delivery: &Delivery,
-    args: &ApplyArgs,
-) -> Result<(), Failure> {
-    if args.dry_run {
-        return Ok(());
+        // Naming every machine, to give their current addresses, is not a selection.
+        let mut machines = file.definition.machines.iter();
+        if machines.all(|machine| selected.contains(&machine.name)) {
+            selected.clear();
+        }
+        let admin = ClientCertSpec::admin();
+        let client = ClientCertSpec {
+            user: admin.user.chars().take(48).collect::<String>() + USER_SUFFIX,
+            lifetime: CERTIFICATE_LIFETIME,
+            ..admin
+        };
+        let machines = file.definition.present_machines();
+        let control_planes = machines.filter(|machine| machine.role.is_control_plane());
+        let nodes = control_planes.filter_map(cluster_file::target_of);
+        let nodes = nodes.map(|target| target.to_context_node()).collect();
+        let name = &file.definition.name;
+        let context = identity::new_context_with_client_cert(name, nodes, &file.secrets, &client)?;
+        let mut warnings = file.warnings();
+        let secrets_path = source.secrets.as_ref().or(file.definition.secrets.as_ref());
+        let next_secrets =
+            secrets_path.map(|path| super::rotate::signing_keys::next_secrets_path(path));
+        if let Some(path) = next_secrets.filter(|path| path.exists()) {
+            warnings.push(format!(
+                "a key rotation is in progress ({} exists), and a new machine gets the old keys; after adding a machine, run machinectl rotate start again",
+                path.display()
+            ));
+        }
+        Ok(Self {
+            session: Session::from_context(context, session::timeouts_from_args(common)),
+            selected: (!selected.is_empty()).then_some(selected),
+            old_addresses,
+            revision: revision::resolve(
+                args.revision_time,
+                &source.file,
+                jiff::Timestamp::now(),
+                &mut warnings,
+            ),
+            extensions: extensions::open_files(&file)?,
+            warnings,
+            file,
+        })
     }
-    let timeout = args.timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT);
-    Box::pin(delivery.send_for_config(session, target, &document.bundle.config, timeout)).await
-}
 
-/// Rejects `--mode try` and `--mode staged` for a machine's first config, because there is no
-/// earlier config to use instead.
-fn require_auto_mode(args: &ApplyArgs) -> Result<(), Failure> {
-    match args.mode {
-        ApplyModeArg::Auto => Ok(()),
-        _ => Err(Failure::usage(
-            "cannot use --mode try or --mode staged: a machine's first config always takes effect \
-             immediately and permanently, because there is no earlier config to revert to",
+    fn goal(&self, args: &ClusterPlanArgs, can_read_codes: bool) -> Goal {
+        let rollout_values = |field: &'static str| {
+            let options = self.file.definition.rollout.iter();
+            let options = options.filter(move |option| option.field == field);
+            options.map(|option| option.value.as_str())
+        };
+        let parse_etcd = |text| VersionedComponent::Etcd.parse_minor(text).ok();
+        Goal {
+            release: self.file.release_version,
+            kubernetes_minor: self.file.kubernetes_minor,
+            etcd_minor: rollout_values("etcd").find_map(parse_etcd),
+            except: rollout_values("except").map(str::to_owned).collect(),
+            selected: self.selected.clone(),
+            bootstrap: args.bootstrap,
+            replace: args.replace.iter().cloned().collect(),
+            erase_installation: args.erase_installation.iter().cloned().collect(),
+            removed_endpoints: self.file.removed_endpoints.clone(),
+            revision: self.revision,
+            allow_older_revision: args.allow_older_revision,
+            drop_revocations: args.drop_revocations,
+            reboot: args.reboot,
+            can_read_codes,
+            extension_files: (self.extensions.files.iter())
+                .map(|file| (file.build.name.clone(), file.build.level.clone()))
+                .collect(),
+        }
+    }
+
+    fn is_selected(&self, name: &str) -> bool {
+        self.selected
+            .as_ref()
+            .is_none_or(|names| names.contains(name))
+    }
+
+    /// Returns the address at which a machine is now.
+    fn target(&self, machine: &MachineEntry) -> Option<Target> {
+        let old = self.old_addresses.get(&machine.name).cloned();
+        old.or_else(|| cluster_file::target_of(machine))
+    }
+
+    /// Connects to a machine that has a config. An enrolment bundle has a certificate for the same
+    /// name, and whoever holds the bundle must not receive secrets or be trusted about the cluster.
+    async fn connect_configured(&self, target: &Target) -> Result<ApiConnection, Failure> {
+        let link = self.session.connect(target).await?;
+        if link.is_configured() {
+            return Ok(link);
+        }
+        Err(
+            Failure::failed(format!("{target}: the machine no longer has a config"))
+                .with_next_step("see the machine's new state with: machinectl diff"),
         )
-        .with_next_step("omit --mode")),
     }
-}
 
-fn request(args: &ApplyArgs, document: &[u8]) -> machined_proto::v1::ApplyConfigRequest {
-    let mode = match args.mode {
-        ApplyModeArg::Auto => ApplyMode::Auto,
-        ApplyModeArg::Staged => ApplyMode::Staged,
-        ApplyModeArg::Try => ApplyMode::Try,
-    };
-    let seconds = match args.mode {
-        ApplyModeArg::Try => {
-            u32::try_from(args.timeout.unwrap_or(DEFAULT_TRY_TIMEOUT).as_secs()).unwrap_or(u32::MAX)
+    /// Removes the values of encrypted files from a failure, which may quote a machine's message.
+    fn scrub(&self, failure: Failure) -> Failure {
+        let definition = &self.file.definition;
+        Failure {
+            message: definition.scrub(failure.message),
+            next: failure.next.map(|next| definition.scrub(next)),
+            ..failure
         }
-        _ => 0,
-    };
-    ApplyConfigRequest {
-        document: document.to_vec(),
-        mode: mode.into(),
-        try_timeout_seconds: seconds,
-        dry_run: args.dry_run,
-        expected_generation: args.expected_generation,
-        sent_ms: Timestamp::now().as_millisecond(),
     }
-}
-
-async fn wait_if_requested(
-    session: &Session,
-    target: &Target,
-    args: &ApplyArgs,
-    response: ApplyConfigResponse,
-    enrolled: bool,
-) -> Result<ApplyConfigResult, Failure> {
-    let mut applied = ApplyConfigResult {
-        enrolled,
-        response,
-        reached: None,
-    };
-    if args.wait && args.mode != ApplyModeArg::Staged {
-        let goal = WaitGoal::Applied(applied.response.generation);
-        let timeout = args.timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT);
-        applied.reached = Some(wait::until_goal(session, target, goal, timeout).await?);
-    }
-    Ok(applied)
-}
-
-async fn enrol_with_code(
-    common: &GlobalArgs,
-    args: &ApplyArgs,
-    documents: Vec<ConfigDocument>,
-    delivery: &Delivery,
-    code: &str,
-) -> Result<MachineOutcome<ApplyConfigResult>, Failure> {
-    let session = delivery.session_for_enrolment_by_code(common)?;
-    let context_nodes = session
-        .as_ref()
-        .map_or(&[][..], |session| session.context.nodes.as_slice());
-    let target =
-        target::resolve_single_target(&common.node, context_nodes, "apply-config --code CODE")?;
-    let [document] = documents.as_slice() else {
-        return Err(Failure::usage(
-            "an enrolment code belongs to one machine, so --code requires exactly one config",
-        ));
-    };
-    check_hostname_matches(&target, context_nodes, document, args.rename)?;
-    require_auto_mode(args)?;
-    super::rotate_keys::check_keys_of_new_machine(document)?;
-    let code = read_enrolment_code(code)?;
-    let timeouts: ClientTimeouts = session::timeouts_from_args(common);
-    let stream = document.stream.expose().as_bytes();
-    let generation = enrol::enrol_with_code(&target, &code, stream, args.dry_run, timeouts).await?;
-    let response = ApplyConfigResponse {
-        generation,
-        changed: !args.dry_run,
-        ..Default::default()
-    };
-    let result = match session {
-        Ok(session) => match send_extensions(&session, &target, document, delivery, args).await {
-            Ok(()) => wait_if_requested(&session, &target, args, response, true).await,
-            Err(failure) => Err(failure),
-        },
-        Err(failure) if args.wait => Err(failure),
-        Err(_) => Ok(ApplyConfigResult {
-            enrolled: true,
-            response,
-            reached: None,
-        }),
-    };
-    Ok(MachineOutcome { target, result })
-}
-
-pub(super) fn read_enrolment_code(text: &str) -> Result<EnrolmentCode, Failure> {
-    if text != "-" {
-        return enrol::parse_code(text);
-    }
-    let read_error = |error| Failure::usage(format!("cannot read the enrolment code: {error}"));
-    let mut out = std::io::stderr();
-    write!(out, "enrolment code from the machine's console: ").map_err(read_error)?;
-    out.flush().map_err(read_error)?;
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map_err(read_error)?;
-    enrol::parse_code(line.trim())
-}
-
-fn print_results(
-    args: &ApplyArgs,
-    outcomes: &[MachineOutcome<ApplyConfigResult>],
-    skipped: &[Target],
-) -> Result<(), Failure> {
-    let mut value = fleet::outcomes_to_json(outcomes, to_json);
-    let entries = skipped
-        .iter()
-        .map(|t| json!({ "node": t.label(), "notBegun": true }));
-    if let Some(all) = value.as_array_mut() {
-        all.extend(entries);
-    }
-    output::print_result(args.output.format, &value, || {
-        let header = ["NODE", "GENERATION", "CHANGED", "RESULT"];
-        let rows = fleet::successes(outcomes).map(|(node, applied)| {
-            vec![
-                node.to_owned(),
-                applied.response.generation.to_string(),
-                yes_or_no(applied.response.changed),
-                describe_result(args, applied),
-            ]
-        });
-        let unknown = |node: &Target, result: &str| {
-            let dash = || "-".to_owned();
-            vec![node.label().to_owned(), dash(), dash(), result.to_owned()]
-        };
-        // If a sequential run stopped early, also list the failed and skipped machines, so that the
-        // table shows them all.
-        let failed = outcomes
-            .iter()
-            .filter(|o| !skipped.is_empty() && o.result.is_err());
-        let failed = failed.map(|o| unknown(&o.target, "failed"));
-        let skipped = skipped.iter().map(|target| unknown(target, "not started"));
-        let mut text = format_table(&header, rows.chain(failed).chain(skipped));
-        for (node, applied) in fleet::successes(outcomes) {
-            if !applied.response.diff.is_empty() {
-                text.push_str(&format!("\n{node}:\n{}", applied.response.diff));
-            }
-        }
-        text
-    })
-}
-
-fn describe_result(args: &ApplyArgs, applied: &ApplyConfigResult) -> String {
-    let response = &applied.response;
-    if args.dry_run {
-        return "config is valid; nothing was changed (dry run)".into();
-    }
-    if response.revert_at_ms != 0 {
-        return format!(
-            "config is applied until {}, then reverted unless you run machinectl confirm",
-            time::format_timestamp(response.revert_at_ms)
-        );
-    }
-    match applied.reached {
-        Some(WaitOutcome::NeedsBootstrap) => {
-            return "config applied; to start the cluster, run machinectl bootstrap".into();
-        }
-        Some(WaitOutcome::NextBoot) => {
-            return "config applied, but some settings need a reboot: see machinectl status".into();
-        }
-        Some(WaitOutcome::Complete) | None => {}
-    }
-    match (applied.enrolled, args.mode, args.wait) {
-        (_, ApplyModeArg::Staged, _) => "config accepted; takes effect at the next boot".into(),
-        (_, _, true) => "config applied".into(),
-        (true, _, _) => "enrolled".into(),
-        _ => "accepted".into(),
-    }
-}
-
-fn to_json(applied: &ApplyConfigResult) -> Value {
-    json!({
-        "generation": applied.response.generation,
-        "changed": applied.response.changed,
-        "enrolled": applied.enrolled,
-        "diff": applied.response.diff,
-        "revertAt": time::format_timestamp(applied.response.revert_at_ms),
-        "needsBootstrap": applied.reached == Some(WaitOutcome::NeedsBootstrap),
-        "nextBoot": applied.reached == Some(WaitOutcome::NextBoot),
-    })
 }

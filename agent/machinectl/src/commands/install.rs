@@ -11,7 +11,7 @@ use machine_plan::storage::disks::DisplaySize;
 use machined_proto::v1::{DiskSelector, InstallPlan, InstallRequest};
 use serde_json::{Value, json};
 
-use super::apply::{check_hostname_matches, match_configs_to_machines, read_enrolment_code};
+use super::apply_config::{check_hostname_matches, match_configs_to_machines, read_enrolment_code};
 use super::extension::delivery::Delivery;
 use crate::args::{GlobalArgs, InstallArgs};
 use crate::client::ApiConnection;
@@ -171,7 +171,10 @@ pub(super) async fn install_machine(
         ))
         .with_next_step("to reinstall the machine, boot it from an installer image"));
     }
-    document.map_or(Ok(()), super::rotate_keys::check_keys_of_new_machine)?;
+    document.map_or(
+        Ok(()),
+        super::rotate::signing_keys::check_keys_of_new_machine,
+    )?;
     let request = InstallRequest {
         document: document.map_or_else(Vec::new, |d| d.stream.expose().as_bytes().to_vec()),
         disk,

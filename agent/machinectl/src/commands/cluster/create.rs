@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use machine_pki::Secret;
 use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 
-use super::args::CreateClusterArgs;
 use super::image::{self, NodeImageDirectory};
 use super::plan;
 use super::probe::{self, MeasuredVmSpeed};
 use super::setup::{self, LocalClusterStateAndConfigs};
 use super::state::{self, LocalCluster, VirtualMachine, VmBootSettings};
 use super::vm::{self, SharedVmOptions, VmFiles};
+use crate::args::CreateClusterArgs;
 use crate::args::GlobalArgs;
 use crate::command;
 use crate::commands::is_bootstrap_done_or_requested;

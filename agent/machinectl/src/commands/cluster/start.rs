@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use machine_pki::Secret;
 
-use super::args::StartClusterArgs;
 use super::create::{ENROLMENT_BUNDLE_LIFETIME, LocalClusterStartContext};
 use super::image::NodeImageDirectory;
 use super::manage;
@@ -14,6 +13,7 @@ use super::probe::MeasuredVmSpeed;
 use super::state::{LocalCluster, VirtualMachine};
 use super::vm::{self, SharedVmOptions, VmFiles};
 use crate::args::GlobalArgs;
+use crate::args::StartClusterArgs;
 use crate::command;
 use crate::documents;
 use crate::failure::Failure;

@@ -1,7 +1,7 @@
 //! Plans the delivery of extension files, and refuses a config whose extension no machine could get.
 
 use super::{Action, BlockerKind, Phase, Planner};
-use crate::commands::cluster_file::observed::SurveyedMachine;
+use crate::commands::apply::observed::SurveyedMachine;
 
 impl Planner<'_> {
     /// The files follow the configs, because a config may bring the key that has signed them.

@@ -3,7 +3,6 @@
 //! All of a cluster's state is in one directory. It is written before any machine starts, so that
 //! `destroy` can clean up after an interrupted `create`.
 
-pub mod args;
 mod create;
 mod forwarded;
 mod image;
@@ -17,10 +16,9 @@ mod state;
 mod tpm;
 mod vm;
 
-use args::LocalClusterCommand;
 pub(crate) use forwarded::port_forwarded_kube_api_url;
 
-use crate::args::GlobalArgs;
+use crate::args::{GlobalArgs, LocalClusterCommand};
 use crate::failure::Failure;
 
 /// Runs a `machinectl cluster` subcommand.

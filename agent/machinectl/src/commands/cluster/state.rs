@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::args::VmHardware;
 use super::probe::MeasuredVmSpeed;
+use crate::args::VmHardware;
 use crate::context::xdg_dir;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};

@@ -7,9 +7,9 @@ use machine_config::{ClusterSecrets, KubernetesVersion, Role};
 use machine_pki::Secret;
 use serde_json::{Value, json};
 
-use super::args::CreateClusterArgs;
 use super::probe::MeasuredVmSpeed;
 use super::state::{LocalCluster, VirtualMachine};
+use crate::args::CreateClusterArgs;
 use crate::failure::Failure;
 use crate::files;
 use crate::target::ContextNode;
@@ -276,8 +276,8 @@ fn adapt_config(
 
 #[cfg(test)]
 mod tests {
-    use super::super::args::VmHardware;
     use super::*;
+    use crate::args::VmHardware;
 
     fn args(control_planes: u8, workers: u8) -> CreateClusterArgs {
         CreateClusterArgs {

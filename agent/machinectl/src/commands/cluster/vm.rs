@@ -8,12 +8,12 @@ use machine_pki::Secret;
 use rustix::process::Pid;
 use tokio::process::Command;
 
-use super::args::VmHardware;
 use super::image::NodeImageDirectory;
 use super::probe::MeasuredVmSpeed;
 use super::process;
 use super::state::VirtualMachine;
 use super::tpm::EmulatedTpm;
+use crate::args::VmHardware;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 

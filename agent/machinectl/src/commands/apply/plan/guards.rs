@@ -5,7 +5,7 @@ use machine_config::Role;
 use machine_config::cluster_file::MachineState;
 
 use super::{Action, BlockerKind, Phase, Planner};
-use crate::commands::cluster_file::observed::{Found, Survey, SurveyedMachine};
+use crate::commands::apply::observed::{Found, Survey, SurveyedMachine};
 
 const RECOVERY_HINT: &str = "enrol one control plane with machinectl apply -n NAME --replace NAME, then restore a backup with machinectl etcd recover";
 

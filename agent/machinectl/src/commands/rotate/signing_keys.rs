@@ -12,14 +12,14 @@ mod local_files;
 use machine_config::{RotationScope, SigningKeyKind};
 use machine_plan::pki::key_rotation::RotationPass;
 
-use super::rollout::{display, require_done};
 use crate::args::{GlobalArgs, OutputFormat, RotateAdvanceArgs, RotateKeysArgs, RotateStartArgs};
+use crate::commands::rollout::{display, require_done};
 use crate::failure::Failure;
 use crate::files;
 use cluster::{KeyHolder, RotatingCluster, RotationGoals};
 use decisions::{KeySource, SavedKeys};
 use local_files::RotationFiles;
-pub(super) use local_files::{check_keys_of_new_machine, next_secrets_path};
+pub(in crate::commands) use local_files::{check_keys_of_new_machine, next_secrets_path};
 
 /// Runs `rotate start`.
 pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use machine_config::Role;
 
 use super::{Action, Phase, Planner, Step, Survey, SurveyedMachine};
-use crate::commands::cluster_file::observed::ConfigDifference;
+use crate::commands::apply::observed::ConfigDifference;
 
 /// The config sections that have no effect in a worker's config.
 const CONTROL_PLANE_SECTIONS: [&str; 6] = [

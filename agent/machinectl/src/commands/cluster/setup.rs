@@ -8,10 +8,10 @@ use std::time::SystemTime;
 use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 
-use super::args::CreateClusterArgs;
 use super::plan;
 use super::probe::MeasuredVmSpeed;
 use super::state::{self, LocalCluster};
+use crate::args::CreateClusterArgs;
 use crate::command;
 use crate::context::Context;
 use crate::documents;

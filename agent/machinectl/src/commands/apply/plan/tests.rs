@@ -4,7 +4,7 @@ use machined_proto::v1::{EtcdMember, KubernetesNode};
 mod mistakes;
 
 use super::*;
-use crate::commands::cluster_file::observed::{ConfigDifference, ConfiguredMachine};
+use crate::commands::apply::observed::{ConfigDifference, ConfiguredMachine};
 
 /// A cluster and the command that is planned for it. A name's first letter gives the role.
 struct World {

@@ -12,7 +12,7 @@ use super::observed::Found;
 use super::plan::{Blocker, Phase, Step};
 use crate::args::{InstallArgs, OutputArgs};
 use crate::cluster_file::target_of;
-use crate::commands::apply::read_enrolment_code;
+use crate::commands::apply_config::read_enrolment_code;
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::commands::install;
 use crate::failure::{Failure, FailureKind};

@@ -2,14 +2,11 @@
 
 use super::{Blocker, BlockerKind, ClusterState, Planner};
 use crate::cluster_file::MOVE_ENDPOINT_HINT;
-use crate::commands::cluster_file::observed::Found;
+use crate::commands::apply::observed::Found;
 
 impl Blocker {
     /// Returns the refusal to install a machine on which `disks` have an installation.
-    pub(in crate::commands::cluster_file) fn already_installed(
-        name: &str,
-        disks: &[String],
-    ) -> Self {
+    pub(in crate::commands::apply) fn already_installed(name: &str, disks: &[String]) -> Self {
         Self {
             kind: BlockerKind::AlreadyInstalled,
             machine: Some(name.to_owned()),

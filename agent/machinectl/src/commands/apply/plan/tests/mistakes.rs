@@ -5,7 +5,7 @@ use machine_config::RotationScope;
 use machine_config::cluster_file::FieldChange;
 
 use super::*;
-use crate::commands::cluster_file::{confirmation, report};
+use crate::commands::apply::{confirmation, report};
 
 #[test]
 fn older_revision_updates_or_resets_a_machine_only_on_request() {

@@ -11,7 +11,7 @@ use crate::fetch::{download, file_sha256, parse_digest, run_external_command};
 
 /// Returns the directory of a node image that was given as a directory, an archive or a URL.
 /// Downloads and unpacks it if necessary.
-pub(in crate::cluster) fn fetch_and_unpack_if_needed(
+pub(in crate::commands::cluster) fn fetch_and_unpack_if_needed(
     image: &Path,
     digest: Option<&str>,
 ) -> Result<PathBuf, Failure> {
