@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::{
-    backup, components, duration, etcd, manifests, proxy, revoked_clients, runtime, subnets,
-    virtual_ip,
-};
+use super::components::{control_plane, proxy};
+use super::{backup, duration, etcd, manifests, revoked_clients, runtime, subnets, virtual_ip};
 use crate::document::{ClusterSection, NetworkAddonKind};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
@@ -75,22 +73,22 @@ pub(super) fn validate(
         &api_at.key("timeoutForControlPlane"),
         report,
     );
-    let api_server = components::validate_api_server(api, &api_at, version, report);
-    let controller_manager = components::validate_controller_manager(
+    let api_server = control_plane::validate_api_server(api, &api_at, version, report);
+    let controller_manager = control_plane::validate_controller_manager(
         section.controller_manager,
         &at.key("controllerManager"),
         version,
         report,
     );
     let scheduler =
-        components::validate_scheduler(section.scheduler, &at.key("scheduler"), version, report);
+        control_plane::validate_scheduler(section.scheduler, &at.key("scheduler"), version, report);
     let etcd_at = at.key("etcd");
     let etcd_section = section.etcd;
     let external_etcd = etcd::validate_external(&etcd_section, &etcd_at, report);
     let etcd_members = etcd::validate_dedicated_etcd_addresses(&etcd_section, &etcd_at, report);
     let etcd_run_as = etcd::validate_run_as_pod_or_unit(&etcd_section, &etcd_at, report);
     let etcd_backup = backup::validate(etcd_section.backup, &etcd_at.key("backup"), report);
-    let etcd_component = components::validate_etcd(
+    let etcd_component = control_plane::validate_etcd(
         etcd_section.extra_args,
         etcd_section.extra_volumes,
         &etcd_section.server_cert_sans[..],

@@ -3,8 +3,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::args;
-use super::known::{self, ArgNameOrValueError};
+use super::components::args;
+use super::components::known::{self, ArgNameOrValueError};
 use crate::document::{ClusterSection, EtcdSection, MachineSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;

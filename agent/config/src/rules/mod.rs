@@ -1,67 +1,50 @@
 //! Semantic validation: the rules that a document must satisfy after it has passed the schema
 //! check.
 
-mod api_server_files;
 mod apis;
-mod arg_files;
-mod arg_values;
-mod args;
 mod backup;
 mod cluster;
 mod collisions;
-mod component_files;
 mod components;
 mod containerd;
 mod duration;
 mod egress;
-mod embedded;
 mod etcd;
 mod ethernet;
 mod extensions;
-mod fields;
 mod firewall;
-mod flag_tables;
 mod hardware;
 mod host;
 mod install;
-mod known;
-mod kubelet;
-mod kubelet_fields;
-mod kubelet_values;
 mod labels;
 mod links;
 mod manifests;
 mod network;
-mod newer_flag_tables;
-mod proxy;
-mod proxy_values;
 mod revoked_clients;
 mod runtime;
 mod secrets;
-mod sections;
 mod subnets;
 mod swap;
 mod syslog;
 mod virtual_ip;
-mod volumes;
 
 pub use apis::{RemovedApi, removed_apis};
-pub use arg_files::{is_os_provided_or_generated_path, refers_to_missing_file};
-pub use arg_values::normalized_list_value;
-pub use args::is_managed_flag;
 pub(crate) use backup::AGE_POST_QUANTUM_PREFIX;
 pub use cluster::is_valid_start_timeout;
+pub use components::arg_files::{is_os_provided_or_generated_path, refers_to_missing_file};
+pub use components::arg_values::normalized_list_value;
+pub use components::args::is_managed_flag;
+pub use components::known::ETCD_FLAG_TO_FEATURE_GATE;
+pub(crate) use components::kubelet_fields::is_kubelet_field;
+pub use components::kubelet_fields::unknown_kubelet_field_error;
+pub use components::proxy::unknown_kube_proxy_field_error;
+pub use components::volumes::RESERVED_POD_VOLUME_NAMES;
 pub use duration::parse as parse_go_duration;
-pub use known::ETCD_FLAG_TO_FEATURE_GATE;
-pub(crate) use kubelet_fields::is_kubelet_field;
-pub use kubelet_fields::unknown_kubelet_field_error;
 pub use labels::is_label_value;
 pub(crate) use manifests::contains_secret;
-pub use proxy::unknown_kube_proxy_field_error;
 pub use runtime::check_registry_host;
 pub use secrets::is_pem_certificate_and_key;
 pub(crate) use secrets::{SecretsValidationContext, validate as secrets};
-pub use volumes::RESERVED_POD_VOLUME_NAMES;
 
 pub use extensions::{MAX_EXTENSIONS, is_extension_name};
 
@@ -189,7 +172,7 @@ pub(crate) fn validate_machine_config(
     let minor = KubernetesVersion::parse_without_patch(&cluster.kubernetes_version);
     let version =
         minor.or_else(|| parse_full_version(&cluster.kubernetes_version, &version_at, report));
-    let kubelet = kubelet::validate(
+    let kubelet = components::kubelet::validate(
         machine.kubelet,
         &at.key("kubelet"),
         machine.role,
@@ -206,7 +189,7 @@ pub(crate) fn validate_machine_config(
     };
     let mut cluster = cluster::validate(cluster, version, report);
     collisions::reject_subnet_and_virtual_ip_overlaps(&network, &kubelet, &cluster, report);
-    embedded::reject_embedded_image_conflicts(&kubelet, &cluster, report);
+    components::embedded::reject_embedded_image_conflicts(&kubelet, &cluster, report);
     if let (Some(version), Some(ComponentImageSource::Registry(_))) =
         (minor, &cluster.component_source)
     {
@@ -217,7 +200,10 @@ pub(crate) fn validate_machine_config(
             error.with_hint(format!("use a full Kubernetes version such as {version}")),
         );
     }
-    component_files::remove_anonymous_and_oidc_flags(&mut cluster.api_server.extra_args, version);
+    components::component_files::remove_anonymous_and_oidc_flags(
+        &mut cluster.api_server.extra_args,
+        version,
+    );
 
     Some(MachineConfig {
         role: machine.role,

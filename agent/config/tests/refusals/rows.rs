@@ -30,7 +30,7 @@ const STORED_CONFIGS: (&str, &str) = (
     "configs_rejected_by_newer_validation_rules_still_parse_as_stored_configs",
 );
 const FLAGS: (&str, &str) = (
-    "agent/config/src/rules/known.rs",
+    "agent/config/src/rules/components/known.rs",
     "flag_table_matches_the_help_output_of_the_kubernetes_binaries",
 );
 const CRASH_LOOP: (&str, &str) = (

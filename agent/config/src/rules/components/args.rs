@@ -6,7 +6,7 @@ use super::flag_tables::{
     FLAG_VALUE_RULES, FLAG_VERSIONS, FlagVersionRange, MANAGED_FLAGS, ManagedFlags,
 };
 use super::known::{self, ArgNameOrValueError};
-use super::newer_flag_tables::{FLAGS_CONFLICTING_WITH_MANAGED, MORE_FLAG_VERSION_RANGES};
+use super::strict_flag_tables::{FLAGS_CONFLICTING_WITH_MANAGED, MORE_FLAG_VERSION_RANGES};
 use crate::document::ArgSection;
 use crate::path::{DocumentPath, quote_and_truncate};
 use crate::problem::ValueError;
@@ -243,7 +243,7 @@ pub fn is_managed_flag(component: ComponentKind, name: &str) -> bool {
 
 /// Whether a value has characters that systemd would interpret in a unit's command line:
 /// whitespace, quotes, backslashes or `$`.
-pub(super) fn needs_systemd_quoting(value: &str) -> bool {
+pub(in crate::rules) fn needs_systemd_quoting(value: &str) -> bool {
     let splits = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\\' | '$');
     value.chars().any(splits)
 }

@@ -9,14 +9,15 @@ use super::args::{self, ComponentKind};
 use super::flag_tables::{
     KUBELET_FIELDS_BY_FIRST_MINOR, MANAGED_KUBELET_FIELDS, NEW_CONFIG_KUBELET_FIELDS_BY_FIRST_MINOR,
 };
-use super::{fields, known, kubelet_fields, kubelet_values, labels, sections};
+use super::{fields, known, kubelet_fields, kubelet_values, sections};
 use crate::document::{ArgSection, KubeletSection, TaintSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
+use crate::rules::labels;
 use crate::types::{KubeletSettings, KubernetesVersion, Role, Taint};
 
-pub(super) fn validate(
+pub(in crate::rules) fn validate(
     section: KubeletSection,
     at: &DocumentPath,
     role: Role,

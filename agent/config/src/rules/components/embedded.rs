@@ -3,17 +3,17 @@
 
 use serde_json::Value;
 
-use super::cluster::ValidatedCluster;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
+use crate::rules::cluster::ValidatedCluster;
 use crate::types::{ComponentImageSource, EMBEDDED_CONTAINER_IMAGE_NAME, KubeletSettings};
 
 const ADMISSION_PLUGINS_FLAG: &str = "enable-admission-plugins";
 const PULL_POLICY_FIELD: &str = "imagePullCredentialsVerificationPolicy";
 const ALLOWLIST_FIELD: &str = "preloadedImagesVerificationAllowlist";
 
-pub(super) fn reject_embedded_image_conflicts(
+pub(in crate::rules) fn reject_embedded_image_conflicts(
     kubelet: &KubeletSettings,
     cluster: &ValidatedCluster,
     report: &mut ProblemReport<'_>,

@@ -7,19 +7,19 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value};
 
 use super::args::ComponentKind;
-use super::duration;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
+use crate::rules::duration;
 use crate::suggest;
 use crate::types::{Arg, KubernetesVersion};
 
 /// One line per flag: `PROGRAM FLAG KIND MINOR…`. The etcd lines describe the etcd in the OS image,
 /// for any Kubernetes version.
-const FLAG_TABLE: &str = include_str!("known/flags.txt");
+const FLAG_TABLE: &str = include_str!("../known/flags.txt");
 /// One line per feature gate: `GATE free|true|false MINOR…`. `true` and `false` mean that the gate
 /// is locked to that value.
-const FEATURE_GATE_TABLE: &str = include_str!("known/gates.txt");
+const FEATURE_GATE_TABLE: &str = include_str!("../known/gates.txt");
 
 /// The table's value for a feature gate that is not locked.
 const UNLOCKED: &str = "free";
@@ -66,7 +66,7 @@ static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, VersionTable>> = LazyLock::n
 });
 
 /// An error in a command line argument's name or value.
-pub(super) enum ArgNameOrValueError {
+pub(in crate::rules) enum ArgNameOrValueError {
     Name(ValueError),
     Value(ValueError),
 }
@@ -105,7 +105,9 @@ pub(super) fn check_kubernetes_component_arg(
 }
 
 /// Checks that the etcd in the OS image accepts the argument.
-pub(super) fn check_etcd_arg(Arg { name, value }: &Arg) -> Result<(), ArgNameOrValueError> {
+pub(in crate::rules) fn check_etcd_arg(
+    Arg { name, value }: &Arg,
+) -> Result<(), ArgNameOrValueError> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     if ETCD_FLAG_TO_FEATURE_GATE
         .iter()

@@ -1,5 +1,5 @@
-//! Flag tables that were added after the first releases. Stored configs are not checked against
-//! them.
+//! Flag tables that apply only to new configs. Stored configs are not checked against these tables,
+//! because earlier releases accepted the flags.
 
 use super::args::ComponentKind::{ApiServer, ControllerManager, Etcd, Kubelet, Scheduler};
 use super::flag_tables::{

@@ -95,7 +95,7 @@ pub fn unknown_kube_proxy_field_error(field: &str) -> Option<ValueError> {
     fields::unknown_field_error(PROXY_FIELDS, MANAGED_FIELDS, "kube-proxy", field)
 }
 
-pub(super) fn validate_kube_proxy(
+pub(in crate::rules) fn validate_kube_proxy(
     section: ProxySection,
     at: &DocumentPath,
     version: Option<KubernetesVersion>,

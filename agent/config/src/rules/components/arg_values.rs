@@ -2,9 +2,9 @@
 //! output.
 
 use super::args::ComponentKind::{self, ApiServer, Etcd, Kubelet};
-use super::duration;
 use crate::path::quote_and_truncate;
 use crate::problem::ValueError;
+use crate::rules::duration;
 use crate::suggest;
 use crate::types::KubernetesVersion;
 

@@ -222,7 +222,7 @@ fn anonymous_limited_version(
 /// Removes `anonymous-auth=false`, which the authentication configuration replaces, and the empty
 /// `oidc-*` flags, which conflict with that configuration. Call this last, because errors in other
 /// arguments are reported by index.
-pub(super) fn remove_anonymous_and_oidc_flags(
+pub(in crate::rules) fn remove_anonymous_and_oidc_flags(
     args: &mut Vec<Arg>,
     version: Option<KubernetesVersion>,
 ) {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::duration;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
+use crate::rules::duration;
 
 /// The enum fields, each with its allowed values.
 const ENUM_FIELDS: [(&str, &[&str]); 6] = [

@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
-use super::duration;
 use crate::problem::ValueError;
+use crate::rules::duration;
 use crate::suggest;
 
 /// A component's configuration fields, grouped by type.
