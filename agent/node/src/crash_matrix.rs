@@ -11,7 +11,7 @@ mod minors;
 mod operations;
 mod page;
 mod real;
-mod scenes;
+mod scenarios;
 mod trials;
 
 use machine_plan::reconcile::action::Action;
@@ -40,29 +40,29 @@ macro_rules! effects {
 }
 
 effects! {
-    WriteFile: scenario_row("the kubelet's config file", &scenes::write_file(), None),
-    RemoveFile: scenario_row("registry settings from an earlier config", &scenes::remove_file(), None),
-    SetHostname: scenario_row("the kernel's hostname", &scenes::set_hostname(), None),
+    WriteFile: scenario_row("the kubelet's config file", &scenarios::write_file(), None),
+    RemoveFile: scenario_row("registry settings from an earlier config", &scenarios::remove_file(), None),
+    SetHostname: scenario_row("the kernel's hostname", &scenarios::set_hostname(), None),
     RemoveLink: Row::new("a bond from an earlier config", [Rule(page::LINK); 6], page::LINKS),
-    IssueLeaf: scenario_row("a key and its certificate", &scenes::issue_leaf(), None),
+    IssueLeaf: scenario_row("a key and its certificate", &scenarios::issue_leaf(), None),
     ReloadManager: Row::new("systemd", [Rule(NOT_PLANNED); 6], page::RELOADS),
-    RestartUnit: scenario_row("containerd.service", &scenes::restart_unit(), Some("restart_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
-    ReloadUnit: scenario_row("systemd-networkd.service", &scenes::reload_unit(), Some("reload_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
-    StartUnit: scenario_row("containerd.service, which has failed", &scenes::start_unit(), Some("start_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
-    StopUnit: scenario_row("keepalived.service from an earlier config", &scenes::stop_unit(), Some("stop_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
+    RestartUnit: scenario_row("containerd.service", &scenarios::restart_unit(), Some("restart_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
+    ReloadUnit: scenario_row("systemd-networkd.service", &scenarios::reload_unit(), Some("reload_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
+    StartUnit: scenario_row("containerd.service, which has failed", &scenarios::start_unit(), Some("start_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
+    StopUnit: scenario_row("keepalived.service from an earlier config", &scenarios::stop_unit(), Some("stop_unit_action_survives_a_crash_at_any_step_on_real_systemd")),
     StopOutdatedPod: Row::new("an API server that kubelet does not replace", [Rule(page::POD_STOP_REPEATS); 6], page::OUTDATED_PODS),
-    KeepControlPlanes: scenario_row("the control plane list in the ledger", &scenes::keep_control_planes(), None),
+    KeepControlPlanes: scenario_row("the control plane list in the ledger", &scenarios::keep_control_planes(), None),
     ApplyObjects: Row::new("all objects of a new cluster", [Tested; 6], page::OBJECTS),
     MarkNode: Row::new("labels and taints", single_request(API), page::NODES),
     UntaintNode: Row::new("a node whose CoreDNS responds", single_request(API), page::NODES),
     AssignPodCidrs: Row::new("the first nodes", multiple_requests(LEASE, API), page::NODES),
-    SetRoutes: scenario_row("routes to the pods of two nodes", &scenes::set_routes(), None),
+    SetRoutes: scenario_row("routes to the pods of two nodes", &scenarios::set_routes(), None),
     DrainNode: Row::new("a node before its CPUs are reassigned", [Rule(page::DRAIN_REPEATS); 6], page::DRAINS),
     UncordonNode: Row::new("a node whose reboot did not happen", single_request(API), page::NODES),
     ApproveServing: Row::new("a CSR for the node's own names", single_request(API), page::SERVING),
     TellServing: Row::new("a CSR for another node's name", [Rule(page::MEMORY); 6], page::SERVING),
     JoinEtcd: Row::new("the second member", [Tested; 6], page::MEMBERS),
-    KeepMembership: scenario_row("the membership record in the ledger", &scenes::keep_membership(), None),
+    KeepMembership: scenario_row("the membership record in the ledger", &scenarios::keep_membership(), None),
     PromoteMember: Row::new("the second member", single_request(MEMBERSHIP), page::MEMBERS),
     UpdateMember: Row::new("one of two members", single_request(MEMBERSHIP), page::MEMBERS),
     BackUpEtcd: Row::new("a backup with its test restore", [Rule(page::ALL_OR_NOTHING); 6], page::BACKUPS),
@@ -73,29 +73,29 @@ effects! {
     DisarmAlarm: Row::new("an alarm of a former member", single_request(MEMBERSHIP), page::MEMBERS),
     DefragmentEtcd: Row::new("a member whose database is full", single_request(MEMBERSHIP), page::MEMBERS),
     LeaveEtcd: Row::new("one of two members", [Tested, Tested, Tested, Rule(MEMBERSHIP), Rule(MEMBERSHIP), Rule(MEMBERSHIP)], page::MEMBERS),
-    RestoreEtcd: scenario_row("a restore from a snapshot", &scenes::restore_etcd(), None),
-    PlaceEtcd: scenario_row("restored data while older data exists", &scenes::place_etcd(), None),
-    SetEtcdAside: scenario_row("data during a discard operation", &scenes::set_etcd_aside(), None),
-    FinishEtcdOrder: scenario_row("a recovery operation", &scenes::finish_etcd_order(), None),
-    FinishBootstrap: scenario_row("the bootstrap record in the ledger", &scenes::finish_bootstrap(), None),
+    RestoreEtcd: scenario_row("a restore from a snapshot", &scenarios::restore_etcd(), None),
+    PlaceEtcd: scenario_row("restored data while older data exists", &scenarios::place_etcd(), None),
+    SetEtcdAside: scenario_row("data during a discard operation", &scenarios::set_etcd_aside(), None),
+    FinishEtcdOrder: scenario_row("a recovery operation", &scenarios::finish_etcd_order(), None),
+    FinishBootstrap: scenario_row("the bootstrap record in the ledger", &scenarios::finish_bootstrap(), None),
     ReleaseVirtualIp: Row::new("a control plane that shuts down", [Rule(page::OPERATION); 6], page::GOING_DOWN),
     EvictPods: Row::new("one drain pass", [Rule(page::OPERATION); 6], page::DRAINS),
     StopPods: Row::new("the controllers and the API server", [Rule(page::OPERATION); 6], page::GOING_DOWN),
     GoDown: Row::new("each kind of operation", [Rule(page::OPERATION); 6], page::GOING_DOWN),
     CallOff: Row::new("each kind of operation", [Rule(page::OPERATION); 6], page::GOING_DOWN),
-    RecordSettings: scenario_row("extra settings that crash containerd", &scenes::record_settings(), None),
-    PinVersions: scenario_row("the minor versions of a new control plane", &scenes::pin_versions(), None),
+    RecordSettings: scenario_row("extra settings that crash containerd", &scenarios::record_settings(), None),
+    PinVersions: scenario_row("the minor versions of a new control plane", &scenarios::pin_versions(), None),
 }
 
 macro_rules! scripted {
     ($($name:ident,)+) => {
         /// The name of each scenario's test, with the effect that it covers.
-        const SCRIPTED: &[(&str, &str)] = &[$((stringify!($name), scenes::$name().kind),)+];
+        const SCRIPTED: &[(&str, &str)] = &[$((stringify!($name), scenarios::$name().kind),)+];
 
         mod recovers_from_crash_during {
             $(#[test]
             fn $name() {
-                super::try_scripted(super::scenes::$name());
+                super::try_scripted(super::scenarios::$name());
             })+
         }
     };
@@ -122,9 +122,9 @@ scripted! {
     pin_versions,
 }
 
-fn try_scripted(scene: scenes::Scenario) {
+fn try_scripted(scene: scenarios::Scenario) {
     machine::run_isolated(Bench::scripted, async move |bench| {
-        bench.on_start(scenes::mock_restore_unit);
+        bench.on_start(scenarios::mock_restore_unit);
         assert_tested_cells(scene.kind, trials::run(&scene, &bench).await);
     });
 }
@@ -145,7 +145,7 @@ pub(crate) fn assert_tested_cells(kind: &str, cells: TestedCells) {
 /// real systemd, for effects on units.
 fn scenario_row(
     object: &'static str,
-    scenario: &scenes::Scenario,
+    scenario: &scenarios::Scenario,
     real: Option<&'static str>,
 ) -> Row {
     let during = if scenario.has_steps {

@@ -9,8 +9,8 @@
 mod commands;
 mod extensions;
 mod gate;
-mod hours;
 mod leader;
+mod maintenance_window;
 mod minor_steps;
 mod observation;
 mod options;
@@ -28,8 +28,8 @@ mod worker_reboot;
 pub use commands::{RolloutCommandError, RolloutControlCommand};
 pub use extensions::{ExtensionReport, ExtensionStep, RolloutExtensions};
 pub use gate::{EXTENDED_GATES_FEATURE, GateObjectCounts, GateState, ParseGateError, RolloutGate};
-pub use hours::{MaintenanceWindow, ParseWindowError};
 pub use leader::{LEADER_LEASE, LeaderLivenessTracker};
+pub use maintenance_window::{MaintenanceWindow, ParseWindowError};
 pub use minor_steps::TargetMinorVersions;
 pub use observation::{
     ListedMachine, MachineAndNodeList, MachineStatusReport, OperationInProgress, RequestOutcome,

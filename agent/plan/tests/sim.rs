@@ -90,10 +90,10 @@ mod faults;
 mod invariants;
 #[path = "sim/machine.rs"]
 mod machine;
+#[path = "sim/operations.rs"]
+mod operations;
 #[path = "sim/operator.rs"]
 mod operator;
-#[path = "sim/orders.rs"]
-mod orders;
 #[path = "sim/schedule.rs"]
 mod schedule;
 #[path = "sim/shrink.rs"]

@@ -233,7 +233,7 @@ pub(super) const LEADER: &[Test] = &[THREE];
 
 /// Refers to a scenario's test against the scripted systemd.
 pub(super) const fn scripted(name: &'static str) -> Test {
-    test("agent/node/src/crash_matrix/scenes.rs", name)
+    test("agent/node/src/crash_matrix/scenarios.rs", name)
 }
 
 /// Refers to a test against real programs.

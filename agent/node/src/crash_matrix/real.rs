@@ -12,7 +12,7 @@ use machine_plan::reconcile::verdict::Verdict;
 use machine_plan::render::DNS_NOT_READY_TAINT;
 use serde_json::json;
 
-use super::{assert_tested_cells, disk, kind, machine, scenes, trials};
+use super::{assert_tested_cells, disk, kind, machine, scenarios, trials};
 use crate::durable::steps;
 use crate::files;
 use crate::host::systemd::tests::bench::Bench;
@@ -23,7 +23,7 @@ use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 const NODE: &str = "cp1";
 
-fn on_systemd(scenario: scenes::Scenario) {
+fn on_systemd(scenario: scenarios::Scenario) {
     machine::run_isolated(Bench::real, async move |bench| {
         assert_tested_cells(scenario.kind, trials::run(&scenario, &bench).await);
     });
@@ -31,22 +31,22 @@ fn on_systemd(scenario: scenes::Scenario) {
 
 #[test]
 fn restart_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
-    on_systemd(scenes::restart_unit());
+    on_systemd(scenarios::restart_unit());
 }
 
 #[test]
 fn reload_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
-    on_systemd(scenes::reload_unit());
+    on_systemd(scenarios::reload_unit());
 }
 
 #[test]
 fn start_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
-    on_systemd(scenes::start_unit());
+    on_systemd(scenarios::start_unit());
 }
 
 #[test]
 fn stop_unit_action_survives_a_crash_at_any_step_on_real_systemd() {
-    on_systemd(scenes::stop_unit());
+    on_systemd(scenarios::stop_unit());
 }
 
 fn planned(cluster: &ControlPlane, stage: Stage, observed: &ObservedState) -> Vec<Action> {

@@ -9,7 +9,7 @@ use machine_plan::reconcile::verdict::Verdict;
 
 use super::disk::{self, Inode, Tree};
 use super::machine::{Agent, MachineSnapshot, STATE, SystemState, fail, units};
-use super::scenes::Scenario;
+use super::scenarios::Scenario;
 use super::{TestedCells, kind};
 use crate::durable::steps;
 use crate::host::systemd::tests::bench::Bench;

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::args::ArgsBuilder;
 use super::image_gc::default_maximum_image_age;
-use super::marks::{kubelet_may_set_label, registration_taints};
+use super::node_metadata::{kubelet_may_set_label, registration_taints};
 use super::static_pods::{CIPHER_SUITES, FLEXVOLUME_DIR, is_dual_stack};
 use super::{PKI_DIR, STATIC_POD_DIR, egress, gates, join, to_yaml};
 use crate::facts::HostFacts;

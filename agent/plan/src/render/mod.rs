@@ -7,6 +7,7 @@
 mod args;
 mod ca;
 mod cni;
+mod component_files;
 mod containerd;
 mod dns;
 mod egress;
@@ -27,13 +28,12 @@ mod kubelet;
 mod leaf_check;
 mod leaves;
 pub(crate) mod links;
-mod marks;
 mod network;
+mod node_metadata;
 mod objects;
 mod organizations;
 mod pod;
 mod pod_cidrs;
-mod program_files;
 mod static_pods;
 mod syslog;
 mod volumes;
@@ -44,6 +44,7 @@ use std::fmt::Display;
 pub use ca::{BOOTSTRAP_KUBECONFIG_PATH, ca_files};
 pub use cni::cni_config;
 pub(crate) use cni::with_chained_plugins;
+pub use component_files::render_component_files;
 pub use containerd::MANAGED_HOSTS_TOML_HEADER;
 pub(crate) use containerd::REGISTRY_HOSTS_DIR;
 pub use containerd::containerd_files;
@@ -77,11 +78,11 @@ pub use leaves::{
     kubelet_client_leaf_spec, kubelet_uses_local_api, leaf_specs, machine_api_leaf_spec, node_user,
     super_admin_kubeconfig_path,
 };
-pub use marks::{
+pub use network::network_files;
+pub use node_metadata::{
     ConfigManagedKeys, DNS_NOT_READY_TAINT, MANAGED_KEYS_ANNOTATION, NodeMetadata, NodePatch,
     REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION, desired_node_metadata,
 };
-pub use network::network_files;
 pub use objects::{
     AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,
     CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, EarlierConfig, InvalidTokenError,
@@ -92,7 +93,6 @@ pub use objects::{
 };
 pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};
-pub use program_files::render_component_files;
 pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};
 pub(crate) use syslog::SYSLOG_FILES;
 pub(crate) use volumes::render_recovery_key_file;

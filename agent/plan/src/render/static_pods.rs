@@ -10,7 +10,9 @@ use super::etcd::{
     ETCD_CLIENT_PORT, EtcdStartMode, etcd_manifest_or_env_file, remote_etcd_endpoints,
 };
 use super::pod::{HostMounts, Probes, StaticPodSpec, probe_host_for_bind_address};
-use super::{API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, egress, gates, images, join, program_files};
+use super::{
+    API_SERVER_PORT, KUBERNETES_DIR, PKI_DIR, component_files, egress, gates, images, join,
+};
 use crate::facts::HostFacts;
 use crate::render::files::RenderedFile;
 
@@ -175,7 +177,7 @@ fn api_server(
     mounts.mount_at_same_path("k8s-certs", PKI_DIR, true, PathType::DirectoryOrCreate);
     mounts.add_or_replace_volumes(&settings.extra_volumes);
     mounts.add_or_replace_volumes(
-        program_files::extra_files_volume("kube-apiserver", settings).as_slice(),
+        component_files::extra_files_volume("kube-apiserver", settings).as_slice(),
     );
     let endpoint = SocketAddr::new(facts.node_ip, API_SERVER_PORT).to_string();
     StaticPodSpec {
@@ -266,7 +268,7 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpe
     }
     mounts.add_or_replace_volumes(&settings.extra_volumes);
     mounts.add_or_replace_volumes(
-        program_files::extra_files_volume("kube-controller-manager", settings).as_slice(),
+        component_files::extra_files_volume("kube-controller-manager", settings).as_slice(),
     );
     let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
     StaticPodSpec {
@@ -315,7 +317,7 @@ fn scheduler(config: &MachineConfig) -> StaticPodSpec {
     mounts.mount_at_same_path("kubeconfig", &kubeconfig, true, PathType::FileOrCreate);
     mounts.add_or_replace_volumes(&settings.extra_volumes);
     mounts.add_or_replace_volumes(
-        program_files::extra_files_volume("kube-scheduler", settings).as_slice(),
+        component_files::extra_files_volume("kube-scheduler", settings).as_slice(),
     );
     let bind = last_value(&settings.extra_args, "bind-address").unwrap_or(BIND_ADDRESS);
     let (live, ready) = if gates::SCHEDULER_LIVEZ.applies_to(version) {

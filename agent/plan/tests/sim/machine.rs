@@ -16,7 +16,7 @@ use machine_plan::reconcile::observed::ObservedFile;
 use machine_plan::render::files::RenderedFile;
 use machine_plan::render::{EtcdStartMode, etcd_manifest_or_env_file};
 
-use crate::orders::Operations;
+use crate::operations::Operations;
 
 const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::render::dns::DNS_FORWARD_DIR;
 use crate::render::kubelet::cluster_dns_address;
-use crate::render::marks::role_toleration_keys;
+use crate::render::node_metadata::role_toleration_keys;
 use crate::render::{gates, images};
 
 const NAME: &str = "coredns";
