@@ -47,7 +47,7 @@ check: setup
 test: setup
     @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces test-images booted
 
-# Runs an end-to-end suite, or one test of it. Without arguments, lists the suites.
+# Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
 [positional-arguments]
 e2e *SUITE_AND_TEST: setup
@@ -118,7 +118,7 @@ outdated image=(cache / "current-image"):
 # Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents look rollout diagnostics secrets sizes.
 [group('more checks')]
 bench *parts: release
-    image/bench.sh target/release/machined target/release/machinectl {{ parts }}
+    .ci/results.py bench {{ quote(parts) }} image/bench.sh target/release/machined target/release/machinectl {{ parts }}
 
 # Builds the agent and machinectl for tests and local clusters, in target/image.
 [group('build')]
@@ -306,35 +306,37 @@ e2e-conformance $FOCUS="": (conformance-suite-for "") image qemu
     @.ci/tool docker-registry >/dev/null
     CONFORMANCE_RESULTS="{{ cache }}/conformance" just run-suite conformance "" --no-capture
 
-# The suites' earlier names.
-[private]
-alias stories := e2e-booted
+# A phase of `test`. Like `namespaces`, it records no result, so that `test` leaves the checkout unchanged.
 [private]
 alias booted := e2e-booted
+
+# The suites' earlier names.
 [private]
-alias stories-long := e2e-booted-long
+stories filter="": (e2e "booted" filter)
 [private]
-alias stories-ha := e2e-ha
+stories-long filter="": (e2e "booted-long" filter)
 [private]
-alias stories-secure := e2e-secure-boot
+stories-ha filter="": (e2e "ha" filter)
 [private]
-alias stories-dist := e2e-dist
+stories-secure: (e2e "secure-boot")
 [private]
-alias namespaces-long := e2e-namespaces-long
+stories-dist *filter: (e2e "dist" filter)
 [private]
-alias storage := e2e-s3
+namespaces-long filter="": (e2e "namespaces-long" filter)
 [private]
-alias kills := e2e-kills
+storage: (e2e "s3")
 [private]
-alias minors := e2e-minors
+kills runs="" seed="": (e2e "kills" runs seed)
 [private]
-alias crossing := e2e-crossing
+minors *minors: (e2e "minors" minors)
 [private]
-alias crossing-ha := e2e-crossing-ha
+crossing: (e2e "crossing")
 [private]
-alias raising-ha := e2e-raising-ha
+crossing-ha filter="": (e2e "crossing-ha" filter)
 [private]
-alias conformance := e2e-conformance
+raising-ha filter="": (e2e "raising-ha" filter)
+[private]
+conformance filter="": (e2e "conformance" filter)
 
 # Runs a nextest profile of qemu-tests. FILTER is a file in qemu-tests/tests, without ".rs", or a part of a test's name.
 [private]

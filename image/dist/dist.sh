@@ -66,7 +66,7 @@ printf '# machined %s\n%s\n' "$version" "${notes:-$(section Unreleased)}" >"$out
 
 # What has a say in the bytes besides the commit, the keys, and what the bill of materials lists.
 {
-    echo "commit $(git describe --always --abbrev=40 --dirty --exclude='*' 2>/dev/null || echo unknown)"
+    echo "commit $("$here/commit.sh")"
     echo "root-key sha256:$(openssl pkey -pubin -in "$keys/root.pem" -outform DER | sha256sum | cut -d' ' -f1)${throwaway:+ (throwaway key)}"
     echo "keys-serial $(keys_serial "$keys")"
     rustc -V
