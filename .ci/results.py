@@ -55,7 +55,7 @@ def parse(line: bytes) -> Entry:
     entry = Entry(**json.loads(line))
     for name, expected in get_type_hints(Entry).items():
         if not isinstance(getattr(entry, name), expected):
-            raise ValueError(f"{name} has the wrong type")
+            raise TypeError(f"{name} has the wrong type")
     if entry.result not in ("passed", "failed"):
         raise ValueError("result must be passed or failed")
     return entry

@@ -40,15 +40,14 @@ class Results(unittest.TestCase):
 
     def start(self, command):
         return subprocess.Popen(
-            ["bash", "-c", command],
+            # A test run in the background inherits an ignored SIGINT.
+            ["env", "--default-signal=INT", "bash", "-c", command],
             cwd=self.root,
             env={"PATH": os.environ["PATH"], "HOME": str(self.root.parent)},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
             start_new_session=True,
-            # A test run in the background inherits an ignored SIGINT.
-            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         )
 
     def shell(self, command, code=0):
