@@ -57,6 +57,7 @@ done
 agent/machinectl/dist/package.sh target/release/machinectl "$out" >/dev/null
 log "generating the SBOM"
 python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
+cp "$here/VULNERABILITIES.md" "$out/"
 
 # section HEADING: what CHANGELOG.md has below it. Its links lead into the repository, which is not beside it here.
 section() { awk -v want="$1" '/^## / { on = $2 == want; next } on' CHANGELOG.md | sed -E 's/\[([^]]*)\]\(([^):]*)\)/\1: \2/g'; }
