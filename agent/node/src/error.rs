@@ -40,6 +40,14 @@ pub enum NodeError {
         object: String,
         why: String,
     },
+    /// A static pod did not exit in time before a reboot or shutdown.
+    #[error("pod {name} is still running after {seconds} s; the machine shuts down anyway")]
+    PodStillRunning { name: String, seconds: u64 },
+    /// kubelet stopped while a reboot or shutdown was waiting for pods to exit.
+    #[error(
+        "kubelet is not running and cannot stop the pods; the machine shuts down with the pods still running"
+    )]
+    KubeletStoppedBeforePods,
     /// The API server rejected an applied object or did not respond.
     #[error("cannot apply {object}: {why}")]
     Apply {

@@ -171,7 +171,7 @@ impl Default for FirewallSection {
     }
 }
 
-/// Ports to open. Entries must not overlap.
+/// One firewall rule, which opens ports. Two rules must not allow the same traffic.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Ingress")]

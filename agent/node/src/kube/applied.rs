@@ -111,7 +111,7 @@ impl KubeApi {
         cluster_owned: &BTreeMap<String, UserEditableObject>,
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
-        let fail = kube_error("read", &applied_record::record_secret_reference());
+        let fail = kube_error("read", &applied_record::secret_kind_and_name());
         let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let record = AppliedObjectsRecord::read(&client).await;
         let record = record.map_err(|e| fail(e.to_string()))?;
@@ -152,7 +152,7 @@ impl KubeApi {
         changes: &[(String, Option<AppliedDigests>)],
         release: Option<OsVersion>,
     ) -> Result<(), NodeError> {
-        let fail = kube_error("change", &applied_record::record_secret_reference());
+        let fail = kube_error("change", &applied_record::secret_kind_and_name());
         let client = self.client(access).map_err(|e| fail(e.to_string()))?;
         let done = applied_record::update_record(&client, changes, release).await;
         done.map_err(|e| fail(e.to_string()))

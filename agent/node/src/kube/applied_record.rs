@@ -32,7 +32,7 @@ struct RecordSecret {
 }
 
 /// Returns the kind and name of the record's Secret, for use in error messages.
-pub fn record_secret_reference() -> Value {
+pub fn secret_kind_and_name() -> Value {
     json!({ "kind": "Secret", "metadata": { "name": SECRET_NAME, "namespace": "kube-system" } })
 }
 

@@ -72,11 +72,7 @@ pub async fn wait_unless_kubelet_stops(
     tokio::select! {
         biased;
         ended = ended => ended,
-        () = kubelet_stopped => Err(NodeError::Kube {
-            operation: "wait for the shutdown of",
-            object: "pods".to_owned(),
-            why: "kubelet is not running and cannot stop the pods; the machine shuts down with the pods still running".to_owned(),
-        }),
+        () = kubelet_stopped => Err(NodeError::KubeletStoppedBeforePods),
     }
 }
 
@@ -125,13 +121,9 @@ pub(crate) async fn may_be_listening_on_localhost(port: u16) -> bool {
 }
 
 fn exit_timeout_error(name: &str) -> NodeError {
-    NodeError::Kube {
-        operation: "wait for the shutdown of",
-        object: format!("pod {name}"),
-        why: format!(
-            "the pod is still running after {} s; the machine shuts down anyway",
-            EXIT_TIMEOUT.as_secs()
-        ),
+    NodeError::PodStillRunning {
+        name: name.to_owned(),
+        seconds: EXIT_TIMEOUT.as_secs(),
     }
 }
 

@@ -57,11 +57,11 @@ impl Node {
         // starts or ends in between is counted.
         operations.going_down |= self.operations.has_open_or_pending_operation();
         let holds_virtual_ip = interfaces::holds_virtual_ip(&entry.bundle.config);
-        let etcd = etcd.into_observed(&context, holds_virtual_ip).await;
+        let etcd = etcd.finish_observation(&context, holds_virtual_ip).await;
         // Observe volumes after etcd's data, so that data on a disk that just disappeared is not
         // considered lost for good.
-        let host = host.into_observed(&context, holds_virtual_ip);
-        let kube = kube.into_observed(&context, &host);
+        let host = host.finish_observation(&context, holds_virtual_ip);
+        let kube = kube.finish_observation(&context, &host);
 
         ObservedState {
             host,

@@ -211,7 +211,7 @@ fn name_added_to_a_running_machine_neither_taints_it_nor_merges_before_a_reboot(
 }
 
 #[test]
-fn damaged_build_of_a_working_set_is_fetched_again() {
+fn running_extension_that_is_missing_from_the_store_is_fetched_again() {
     let mut state = running();
     state.stored = vec![build("zfs", OLD, 2)];
     assert_eq!(

@@ -111,7 +111,7 @@ impl Executor<'_> {
         let cluster = &*self.cluster;
         let config = cluster.config_for(
             entry,
-            self.survey.version_in_force.as_deref(),
+            self.survey.version_for_new_machines.as_deref(),
             cluster.revision,
         )?;
         let document = cluster.file.document(&config)?;

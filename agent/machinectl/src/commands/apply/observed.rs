@@ -21,7 +21,7 @@ pub(super) struct Survey {
     /// The phase of the cluster's latest rollout.
     pub(super) rollout: Option<RolloutPhase>,
     /// The `kubernetesVersion` for new machines, if the cluster runs an older one than the file's.
-    pub(super) version_in_force: Option<String>,
+    pub(super) version_for_new_machines: Option<String>,
 }
 
 #[derive(Debug, Clone)]

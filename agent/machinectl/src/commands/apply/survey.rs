@@ -47,8 +47,8 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     let (gone, rest): (Vec<_>, Vec<_>) =
         (rest.into_iter()).partition(|entry| entry.state == MachineState::Gone);
     let mut machines = survey_machines(cluster, first, false).await;
-    let version_in_force = version_in_force(&machines);
-    machines.extend(survey_machines(cluster, rest, version_in_force.is_some()).await);
+    let version_for_new_machines = version_for_new_machines(&machines);
+    machines.extend(survey_machines(cluster, rest, version_for_new_machines.is_some()).await);
 
     let is_api_server = |machine: &SurveyedMachine| machine.role.is_control_plane();
     let nodes = query_any(cluster, &machines, is_api_server, async |link| {
@@ -84,7 +84,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
             Ok(Vec::new())
         },
         rollout: rollout.ok().flatten(),
-        version_in_force,
+        version_for_new_machines,
     };
 
     // A machine that is gone is contacted only to make sure that it does not respond.
@@ -110,8 +110,9 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     survey
 }
 
-/// Returns the `kubernetesVersion` of the oldest API server, if an upgrade is pending.
-fn version_in_force(control_planes: &[SurveyedMachine]) -> Option<String> {
+/// Returns the `kubernetesVersion` of the oldest API server among the control planes that have a
+/// `held_version`. Returns `None` if no control plane is behind the cluster file's version.
+fn version_for_new_machines(control_planes: &[SurveyedMachine]) -> Option<String> {
     let held = control_planes.iter().filter_map(|machine| {
         let machine = machine.configured()?;
         Some((machine.kubernetes_minors?.1, machine.held_version.as_ref()?))

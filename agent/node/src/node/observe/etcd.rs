@@ -62,7 +62,8 @@ pub(super) async fn query_etcd_state(context: &ObserveContext<'_>) -> EtcdProbeR
 }
 
 impl EtcdProbeResults {
-    pub(super) async fn into_observed(
+    /// Probes the local etcd data and backups, and adds the earlier results and etcd's recent history.
+    pub(super) async fn finish_observation(
         self,
         context: &ObserveContext<'_>,
         holds_virtual_ip: bool,

@@ -45,7 +45,9 @@ async fn query_units(context: &ObserveContext<'_>) -> BTreeMap<String, Probe<Obs
 }
 
 impl HostProbeResults {
-    pub(super) fn into_observed(
+    /// Probes the files, certificates and free space, and adds the earlier results. If a data volume
+    /// is no longer mounted, alters its unit's observation so that the planner runs the unit again.
+    pub(super) fn finish_observation(
         mut self,
         context: &ObserveContext<'_>,
         holds_virtual_ip: bool,

@@ -132,7 +132,8 @@ async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>
 }
 
 impl KubeProbeResults {
-    pub(super) fn into_observed(
+    /// Probes the local state of kubelet and the static pods, and adds the earlier results.
+    pub(super) fn finish_observation(
         self,
         context: &ObserveContext<'_>,
         host: &ObservedHost,

@@ -222,7 +222,7 @@ fn api_server_upgrade_rolls_back_only_if_it_never_became_ready() {
 }
 
 #[test]
-fn new_os_must_bundle_running_versions_unless_kubelet_can_move_to_the_api_servers() {
+fn new_os_must_bundle_running_versions_unless_kubelet_can_upgrade_to_the_api_server_version() {
     let lacking = |role, (version, source), has: OsImageVersions, api_server| {
         let config = config(role, version, source);
         let pins = existing_pins(&config);

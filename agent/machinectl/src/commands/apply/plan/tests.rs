@@ -25,7 +25,7 @@ impl World {
                 nodes: Err("no API server".to_owned()),
                 members: Err("no etcd".to_owned()),
                 rollout: None,
-                version_in_force: None,
+                version_for_new_machines: None,
             },
         };
         names.split(' ').for_each(|name| world.add(name));

@@ -37,6 +37,15 @@ pub(super) struct RotatingCluster {
     pub has_saved_context: bool,
 }
 
+/// What the switch to the new machine CA did with the context's client certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientCertificate {
+    /// The certificate was already from the new CA.
+    Kept,
+    /// The new CA issued a certificate, which is not saved yet.
+    Issued,
+}
+
 impl RotatingCluster {
     /// Uses the selected context, and also accepts machines that have a certificate from the new CA.
     /// With a cluster file, no context is needed, and the file gives the machines' addresses.
@@ -66,8 +75,11 @@ impl RotatingCluster {
     }
 
     /// Switches, in memory, to a context that has only the new machine CA and a certificate from that
-    /// CA. Returns whether the certificate is new.
-    pub fn use_new_machine_ca(&mut self, local: &RotationFiles<'_>) -> Result<bool, Failure> {
+    /// CA.
+    pub fn use_new_machine_ca(
+        &mut self,
+        local: &RotationFiles<'_>,
+    ) -> Result<ClientCertificate, Failure> {
         let (context, secrets) = (
             &mut self.control_planes.session.context,
             local.new_secrets(),
@@ -76,7 +88,7 @@ impl RotatingCluster {
             .ca
             .clone_from(&secrets.machine_ca.issuing_certificate);
         if is_issued_by(&context.certificate, &context.ca) {
-            return Ok(false);
+            return Ok(ClientCertificate::Kept);
         }
         let mut client = ClientCertSpec::admin();
         if let Ok(old) = inspect_certificate(&context.certificate) {
@@ -84,7 +96,7 @@ impl RotatingCluster {
         }
         let nodes = context.nodes.clone();
         *context = identity::new_context_with_client_cert(&context.name, nodes, secrets, &client)?;
-        Ok(true)
+        Ok(ClientCertificate::Issued)
     }
 
     /// Connects to a machine that has a config. An enrolment bundle or a seed has a certificate for the

@@ -5,7 +5,7 @@ use std::time::Duration;
 use machine_config::RotationScope;
 use machine_plan::pki::key_rotation::RotationPass;
 
-use super::cluster::{KeyHolder, RotatingCluster, RotationGoals};
+use super::cluster::{ClientCertificate, KeyHolder, RotatingCluster, RotationGoals};
 use super::decisions;
 use super::local_files::RotationFiles;
 use crate::args::{OutputFormat, RotateKeysArgs};
@@ -143,12 +143,12 @@ pub(super) async fn retire_old_keys(
     args: &RotateKeysArgs,
 ) -> Result<(), Failure> {
     let (goals, edits) = (goals(local), local.edited_files()?);
-    let has_new_context = cluster.use_new_machine_ca(local)?;
+    let certificate = cluster.use_new_machine_ca(local)?;
     // The dry run proves that the machines accept the new context.
     cluster
         .stage(holders, local, &goals, &args.without, true)
         .await?;
-    if has_new_context && cluster.has_saved_context {
+    if certificate == ClientCertificate::Issued && cluster.has_saved_context {
         let context = cluster.control_planes.session.context.clone();
         let (mut contexts, name) = (session::load_contexts_for_update()?, context.name.clone());
         contexts.add_or_replace(context, true)?;
