@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// Runs a command with `input` on stdin and returns its stdout. If the command fails, the error is
-/// the last line of its stderr.
+/// the last message on its stderr.
 pub async fn run(
     program: &str,
     arguments: &[&str],
@@ -36,13 +36,25 @@ pub async fn run(
         .with_context(|| format!("cannot read the output of {program}"))?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let last = stderr.lines().rfind(|line| !line.trim().is_empty());
+        let last = error_line(&stderr);
         bail!(
             "{program}: {}",
             last.unwrap_or("failed without an error message")
         );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the last message in `stderr`. After its message, `nft` prints the command and a line
+/// that underlines the mistake; these two lines are skipped.
+fn error_line(stderr: &str) -> Option<&str> {
+    let mut lines = stderr.lines().rev().filter(|line| !line.trim().is_empty());
+    let last = lines.next()?;
+    if last.chars().all(|c| matches!(c, ' ' | '^' | '~')) {
+        lines.nth(1)
+    } else {
+        Some(last)
+    }
 }
 
 /// Reboots without stopping units. For use early in the boot, before anything is mounted. Returns
@@ -88,5 +100,12 @@ mod tests {
         let late = run("sleep", &["60"], "", limit).await.unwrap_err();
         assert!(late.to_string().contains("did not finish within"), "{late}");
         assert!(run("/no/such/program", &[], "", limit).await.is_err());
+    }
+
+    #[test]
+    fn error_is_the_last_message_and_not_an_underlined_command() {
+        assert_eq!(error_line("warning\nno space\n\n"), Some("no space"));
+        let nft = "Error: No such file\nadd element inet x\n                 ^\n";
+        assert_eq!(error_line(nft), Some("Error: No such file"));
     }
 }

@@ -268,7 +268,7 @@ pub(in crate::api) async fn receive_snapshot(
     let call = UPLOAD_COUNTER.fetch_add(1, Ordering::Relaxed);
     let part = PartialUpload(path.with_extension(format!("{call}.{PARTIAL_EXTENSION}")));
     write_and_verify(&part.0, options, parts).await?;
-    let renamed = tokio::fs::rename(&part.0, &path).await;
+    let renamed = machine_node::durable::rename_without_sync(&part.0, &path);
     let synced = renamed.and_then(|()| match path.parent() {
         Some(dir) => machine_node::durable::sync(dir),
         None => Ok(()),

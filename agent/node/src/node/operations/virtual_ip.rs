@@ -2,14 +2,13 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use machine_config::MachineConfig;
 use machine_plan::render::nft_set_name_for_draining_vips;
-use tokio::process::Command;
 
 use crate::files;
+use crate::host::programs;
 use crate::network::interfaces;
 use crate::paths::SHUTDOWN_MARKER_FILE;
 
@@ -52,7 +51,12 @@ pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), H
     // released anyway.
     let mut blocked = held();
     for address in config.virtual_ips().filter(|_| held()) {
-        blocked &= block_new_connections(address).await.is_ok();
+        if let Err(error) = block_new_connections(address).await {
+            tracing::info!(
+                "releasing the virtual IP {address} without blocking new connections first: {error:#}"
+            );
+            blocked = false;
+        }
     }
     if blocked {
         tokio::time::sleep(CONNECTION_DRAIN_TIME).await;
@@ -70,16 +74,11 @@ pub(super) async fn hand_over_virtual_ip(config: &MachineConfig) -> Result<(), H
 }
 
 /// Makes the firewall drop new connections to this address until the entry expires.
-async fn block_new_connections(address: IpAddr) -> Result<(), ()> {
+async fn block_new_connections(address: IpAddr) -> anyhow::Result<()> {
     let element = format!("{{ {address} timeout {BLOCK_EXPIRY} }}");
     let set = nft_set_name_for_draining_vips(address.is_ipv4());
     let args = ["add", "element", "inet", "machined", set, &element];
-    let mut nft = Command::new("/usr/sbin/nft");
-    nft.args(args).env_clear().kill_on_drop(true);
-    nft.stdin(Stdio::null()).stdout(Stdio::null());
-    let ended = nft.stderr(Stdio::null()).status();
-    match tokio::time::timeout(NFT_TIMEOUT, ended).await {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        _ => Err(()),
-    }
+    programs::run("/usr/sbin/nft", &args, "", NFT_TIMEOUT)
+        .await
+        .map(drop)
 }
