@@ -12,7 +12,7 @@ pub use crate::scalar::parse_yaml11_scalar;
 use crate::stream::DocumentStream;
 use crate::structure;
 pub use crate::suggest::closest_match;
-pub use crate::write::YamlWriter;
+pub use crate::write::{YamlWriter, to_yaml};
 pub use crate::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue, parse_expanding_aliases};
 
 /// Returns the input's `MachineConfig` document as JSON with shorthand forms expanded. No

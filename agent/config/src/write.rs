@@ -1,22 +1,60 @@
-//! Writes YAML in a readable block style, like a hand-written config.
+//! Writes block-style YAML deterministically, for machine configs and for rendered files.
+
+mod style;
 
 use serde_json::Value;
 
 use crate::document::API_VERSION;
 use crate::yaml::{YamlNode, YamlValue};
+use style::YamlStyle;
+
+/// Serializes a value in the style of a Kubernetes manifest. Keys keep their order, and the
+/// document ends with a newline.
+#[must_use]
+pub fn to_yaml(value: &Value) -> String {
+    let style = YamlStyle::Manifest;
+    let mut writer = YamlWriter {
+        text: String::new(),
+        style,
+    };
+    match value {
+        Value::Object(fields) if !fields.is_empty() => {
+            for (key, value) in fields {
+                writer.write_json_field(0, key, value);
+            }
+        }
+        Value::Array(entries) if !entries.is_empty() => {
+            for entry in entries {
+                writer.write_json(0, "-", entry);
+            }
+        }
+        Value::String(text) => writer.line(0, &style.format_string(text, 0)),
+        single => writer.line(0, &single.to_string()),
+    }
+    writer.finish()
+}
 
 /// Builds the text of a YAML document.
-pub struct YamlWriter(String);
+pub struct YamlWriter {
+    text: String,
+    style: YamlStyle,
+}
 
 impl YamlWriter {
     /// Starts a document with the `apiVersion` of machined configs and the given `kind`.
     pub fn with_header(kind: &str) -> Self {
-        Self(format!("apiVersion: {API_VERSION}\nkind: {kind}\n"))
+        Self {
+            text: format!("apiVersion: {API_VERSION}\nkind: {kind}\n"),
+            style: YamlStyle::Config,
+        }
     }
 
     /// Starts a document without the `apiVersion` and `kind` header.
     pub fn empty() -> Self {
-        Self(String::new())
+        Self {
+            text: String::new(),
+            style: YamlStyle::Config,
+        }
     }
 
     /// Writes all fields of a parsed document. Each scalar keeps its original text.
@@ -34,24 +72,22 @@ impl YamlWriter {
     }
 
     fn field(&mut self, indent: usize, name: &str, node: &YamlNode) {
-        self.write_after_head(indent, &format!("{}:", quote_if_needed(name)), node);
+        self.write_after_head(
+            indent,
+            &format!("{}:", self.style.quote_if_needed(name)),
+            node,
+        );
     }
 
     /// Writes a node after `head`, which is either `key:` or the dash of a list entry.
     fn write_after_head(&mut self, indent: usize, head: &str, node: &YamlNode) {
         match &node.body {
             YamlValue::Map(entries) if !entries.is_empty() => {
-                let start = self.0.len();
-                if head != "-" {
-                    self.line(indent, head);
-                }
-                for (key, node) in entries {
-                    self.field(indent + 2, key.text.as_deref().unwrap_or_default(), node);
-                }
-                if head == "-" {
-                    let dash = start + indent;
-                    self.0.replace_range(dash..=dash, "-");
-                }
+                self.write_mapping(indent, head, |writer| {
+                    for (key, node) in entries {
+                        writer.field(indent + 2, key.text.as_deref().unwrap_or_default(), node);
+                    }
+                });
             }
             YamlValue::List(entries) if !entries.is_empty() => {
                 self.line(indent, head);
@@ -74,22 +110,26 @@ impl YamlWriter {
         }
     }
 
+    /// Writes a mapping that is not empty. In a list, its first key goes on the line of the dash.
+    fn write_mapping(&mut self, indent: usize, head: &str, write_fields: impl FnOnce(&mut Self)) {
+        if head == "-" {
+            let dash = self.text.len() + indent;
+            write_fields(self);
+            self.text.replace_range(dash..=dash, "-");
+        } else {
+            self.line(indent, head);
+            write_fields(self);
+        }
+    }
+
     fn write_string(&mut self, indent: usize, head: &str, value: &str) {
-        if !fits_block_scalar(value) {
-            return self.line(indent, &format!("{head} {}", quote_if_needed(value)));
-        }
-        self.line(indent, &format!("{head} |"));
-        for line in value.lines() {
-            match line {
-                "" => self.0.push('\n'),
-                line => self.line(indent + 2, line),
-            }
-        }
+        let value = self.style.format_string(value, indent + 2);
+        self.line(indent, &format!("{head} {value}"));
     }
 
     /// Returns the YAML text that was written.
     pub fn finish(self) -> String {
-        self.0
+        self.text
     }
 
     /// Writes `key:` to start a nested mapping or list.
@@ -100,7 +140,7 @@ impl YamlWriter {
     /// Writes `key:` to start a nested mapping or list, and quotes the user-supplied key if
     /// necessary.
     pub(crate) fn write_quoted_section_key(&mut self, indent: usize, key: &str) {
-        self.write_section_key(indent, &quote_if_needed(key));
+        self.write_section_key(indent, &self.style.quote_if_needed(key));
     }
 
     /// Writes `key: true`.
@@ -120,92 +160,87 @@ impl YamlWriter {
         }
         self.write_section_key(indent, key);
         for value in values {
-            self.line(indent + 2, &format!("- {}", quote_if_needed(value)));
+            self.line(
+                indent + 2,
+                &format!("- {}", self.style.quote_if_needed(value)),
+            );
         }
     }
 
     /// Writes a key with an arbitrary JSON value.
     pub fn write_json_field(&mut self, indent: usize, key: &str, value: &Value) {
-        let key = quote_if_needed(key);
-        match value {
-            Value::Object(fields) if !fields.is_empty() => {
-                self.write_section_key(indent, &key);
-                for (name, value) in fields {
-                    self.write_json_field(indent + 2, name, value);
-                }
-            }
-            Value::Array(entries) if !entries.is_empty() => {
-                self.write_section_key(indent, &key);
-                for entry in entries {
-                    self.entry(indent + 2, entry);
-                }
-            }
-            Value::String(text) => self.write_string(indent, &format!("{key}:"), text),
-            single => self.line(indent, &format!("{key}: {single}")),
-        }
+        let key = self.style.quote_if_needed(key);
+        self.write_json(indent, &format!("{key}:"), value);
     }
 
-    /// Writes one list entry. The first key of a mapping goes on the same line as the dash.
-    fn entry(&mut self, indent: usize, value: &Value) {
-        let nested = matches!(value, Value::Object(fields) if !fields.is_empty());
-        if let Value::String(text) = value {
-            return self.write_string(indent, "-", text);
+    /// Writes a JSON value after `head`, which is either `key:` or the dash of a list entry.
+    fn write_json(&mut self, indent: usize, head: &str, value: &Value) {
+        match value {
+            Value::Object(fields) if !fields.is_empty() => {
+                self.write_mapping(indent, head, |writer| {
+                    for (key, value) in fields {
+                        writer.write_json_field(indent + 2, key, value);
+                    }
+                });
+            }
+            Value::Array(entries) if !entries.is_empty() => {
+                let entry_indent = match (self.style, head) {
+                    (YamlStyle::Config, "-") => return self.line(indent, &format!("- {value}")),
+                    (YamlStyle::Config, _) | (YamlStyle::Manifest, "-") => indent + 2,
+                    (YamlStyle::Manifest, _) => indent,
+                };
+                self.line(indent, head);
+                for entry in entries {
+                    self.write_json(entry_indent, "-", entry);
+                }
+            }
+            Value::String(text) => self.write_string(indent, head, text),
+            single => self.line(indent, &format!("{head} {single}")),
         }
-        if !nested {
-            return self.line(indent, &format!("- {value}"));
-        }
-        let start = self.0.len();
-        for (name, value) in value.as_object().into_iter().flatten() {
-            self.write_json_field(indent + 2, name, value);
-        }
-        let dash = start + indent;
-        self.0.replace_range(dash..=dash, "-");
     }
 
     fn line(&mut self, indent: usize, text: &str) {
-        self.0.extend(std::iter::repeat_n(' ', indent));
-        self.0.push_str(text);
-        self.0.push('\n');
-    }
-}
-
-/// Whether `value` can be written unchanged as a block scalar: it has only visible characters and
-/// complete lines, and its first line is not indented.
-fn fits_block_scalar(value: &str) -> bool {
-    let is_visible = |c: char| {
-        matches!(c, '\n' | '\t')
-            || !(c.is_control() || matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}'))
-    };
-    let blank = |line: &str| !line.is_empty() && line.trim().is_empty();
-    let mut ends = value.strip_suffix('\n').into_iter();
-    ends.any(|lines| !lines.ends_with('\n'))
-        && value.starts_with(|c: char| !c.is_whitespace())
-        && value.chars().all(is_visible)
-        && !value.lines().any(blank)
-}
-
-/// Returns `value` unquoted if every YAML parser reads it as a string, and quoted otherwise. JSON
-/// quoting is also valid YAML.
-fn quote_if_needed(value: &str) -> String {
-    let word = value.len() >= 2
-        && value.starts_with(|c: char| c.is_ascii_alphabetic())
-        && value
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-'))
-        && !matches!(
-            value.to_ascii_lowercase().as_str(),
-            "true" | "false" | "null" | "yes" | "no" | "on" | "off"
-        );
-    if word {
-        value.to_owned()
-    } else {
-        serde_json::Value::from(value).to_string()
+        self.text.extend(std::iter::repeat_n(' ', indent));
+        self.text.push_str(text);
+        self.text.push('\n');
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn config_and_manifest_styles_keep_their_own_layout_and_quoting() {
+        let list = serde_json::json!([[1], { "id": [] }, "/a", "inf", "a\nb", "a\n", "\r"]);
+        let mut config = YamlWriter::empty();
+        config.write_json_field(0, "k", &list);
+        let expected = r#""k":
+  - [1]
+  - id: []
+  - "/a"
+  - inf
+  - "a\nb"
+  - |
+    a
+  - "\r"
+"#;
+        assert_eq!(config.finish(), expected);
+        let expected = r#"k:
+-
+  - 1
+- id: []
+- /a
+- "inf"
+- |-
+  a
+  b
+- "a\n"
+- "\U0000000d"
+"#;
+        assert_eq!(to_yaml(&serde_json::json!({ "k": list })), expected);
+        assert_eq!(to_yaml(&Value::from("a\n\nb\n")), "|\na\n\nb\n");
+    }
 
     #[test]
     fn written_yaml_strings_parse_back_unchanged() {

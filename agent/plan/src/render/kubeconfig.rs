@@ -4,7 +4,7 @@ use data_encoding::BASE64;
 use machine_pki::Secret;
 use serde_json::Value;
 
-use super::yaml::to_yaml;
+use super::to_yaml;
 
 /// The user name in kubeadm's bootstrap kubeconfig.
 const BOOTSTRAP_USER: &str = "tls-bootstrap-token-user";

@@ -37,7 +37,8 @@ mod pod_cidrs;
 mod static_pods;
 mod syslog;
 mod volumes;
-mod yaml;
+#[cfg(test)]
+mod yaml_tests;
 
 use std::fmt::Display;
 
@@ -78,6 +79,7 @@ pub use leaves::{
     kubelet_client_leaf_spec, kubelet_uses_local_api, leaf_specs, machine_api_leaf_spec, node_user,
     super_admin_kubeconfig_path,
 };
+pub use machine_config::syntax::to_yaml;
 pub use network::network_files;
 pub use node_metadata::{
     ConfigManagedKeys, DNS_NOT_READY_TAINT, MANAGED_KEYS_ANNOTATION, NodeMetadata, NodePatch,
@@ -97,7 +99,6 @@ pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};
 pub(crate) use syslog::SYSLOG_FILES;
 pub(crate) use volumes::render_recovery_key_file;
 pub use volumes::{MIRROR_SELECTORS_FILE, RECOVERY_KEY_FILE, VOLUMES_FILE};
-pub use yaml::to_yaml;
 
 /// The directory of Kubernetes' config files and kubeconfigs.
 pub const KUBERNETES_DIR: &str = "/etc/kubernetes";

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::gates;
 use super::images::ImageAndBinary;
-use super::yaml::to_yaml;
+use super::to_yaml;
 use crate::render::files::{FileContent, RenderedFile};
 
 /// The directory from which kubelet reads static pod manifests.
