@@ -3,6 +3,7 @@
 
 mod boots;
 mod deadline;
+mod poll;
 mod progress;
 
 use std::time::Duration;
@@ -14,6 +15,7 @@ use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, Versio
 
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
 pub use deadline::{OperationDeadline, OperationTimeout};
+pub use poll::PollOutcome;
 pub use progress::{ProgressPrinter, hide_in_progress_lines};
 
 use crate::client::ApiConnection;

@@ -1,7 +1,7 @@
 //! The `raid` commands, which show the mirrored system disks and replace a failed one.
 
 use std::io::IsTerminal;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use machine_plan::storage::disks::DisplaySize;
 use machine_plan::storage::mirror::status::{ArrayState, MirrorDiskState};
@@ -16,7 +16,7 @@ use crate::fleet::{self, MachineOutcome};
 use crate::output::{self, format_table};
 use crate::session::Session;
 use crate::target::Target;
-use crate::wait::ProgressPrinter;
+use crate::wait::{PollOutcome, ProgressPrinter};
 use crate::{files, name, time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -61,15 +61,11 @@ async fn wait_until_in_sync(
     target: &Target,
     timeout: Duration,
 ) -> Result<GetRaidStatusResponse, Failure> {
-    let (started, mut progress) = (Instant::now(), ProgressPrinter::new(target.label()));
-    loop {
-        let status = query_status(session, target).await?;
-        if status.arrays.iter().all(|array| array.disks_in_sync > 1) {
-            return Ok(status);
-        }
-        for array in &status.arrays {
-            progress.print_if_changed(&array.name, &describe_array(array));
-        }
+    let attempt = async || {
+        let status = match query_status(session, target).await {
+            Ok(status) if status.arrays.iter().any(|array| array.disks_in_sync < 2) => status,
+            result => return PollOutcome::Finished(result),
+        };
         let refuse = |why: String| {
             Err(Failure::failed(format!("{target}: {why}"))
                 .with_next_step("machinectl raid status lists the disks"))
@@ -80,19 +76,23 @@ async fn wait_until_in_sync(
             .iter()
             .find(|disk| !disk.rebuild_error.is_empty());
         if let Some(disk) = failed.filter(|_| !status.disks.iter().any(is_rebuilding)) {
-            return refuse(format!(
+            return PollOutcome::Finished(refuse(format!(
                 "the rebuild onto {} failed: {}",
                 disk.device, disk.rebuild_error
-            ));
+            )));
         }
-        if started.elapsed() >= timeout {
-            return refuse(format!(
+        let state = |array: &RaidArray| (array.name.clone(), describe_array(array));
+        PollOutcome::Pending {
+            states: status.arrays.iter().map(state).collect(),
+            on_timeout: refuse(format!(
                 "the mirror was not in sync within {}",
                 time::format_duration(timeout)
-            ));
+            )),
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    };
+    ProgressPrinter::new(target.label())
+        .poll_until_finished("the mirror to be in sync", POLL_INTERVAL, timeout, attempt)
+        .await
 }
 
 fn describe_array(array: &RaidArray) -> String {

@@ -93,13 +93,16 @@ impl Executor<'_> {
 
     /// Whether the machine serves its machine API within [`API_SWITCH_TIMEOUT`].
     async fn becomes_configured(&self, target: &Target) -> bool {
-        let connects = async {
-            while self.cluster.connect_configured(target).await.is_err() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let connected = tokio::time::timeout(API_SWITCH_TIMEOUT, Box::pin(connects));
-        connected.await.is_ok()
+        let connect = async || self.cluster.connect_configured(target).await.ok();
+        ProgressPrinter::new(target.label())
+            .poll_until_some(
+                "the machine API",
+                POLL_INTERVAL,
+                API_SWITCH_TIMEOUT,
+                connect,
+            )
+            .await
+            .is_some()
     }
 
     async fn send_first_config(
@@ -161,21 +164,14 @@ impl Executor<'_> {
     /// Waits until a machine serves its API with its config and reports its etcd state. Before the
     /// bootstrap, no machine can become healthy.
     async fn wait_until_configured(&self, target: &Target) -> Result<(), Failure> {
-        let responds = async {
-            loop {
-                if let Ok(link) = self.cluster.connect_configured(target).await
-                    && query_bootstrap_state(&link).await.is_some()
-                {
-                    return;
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+        let query = async || {
+            let link = self.cluster.connect_configured(target).await.ok()?;
+            query_bootstrap_state(&link).await.map(drop)
         };
         let mut progress = ProgressPrinter::new(target.label());
-        let responds = tokio::time::timeout(self.args.timeout, Box::pin(responds));
-        let waited = progress
-            .run_with_still_waiting_messages("the machine to start with its config", responds);
-        waited.await.map_err(|_| {
+        let subject = "the machine to start with its config";
+        let waited = progress.poll_until_some(subject, POLL_INTERVAL, self.args.timeout, query);
+        waited.await.ok_or_else(|| {
             let timeout = crate::time::format_duration(self.args.timeout);
             Failure::unreachable(format!(
                 "{target}: the machine did not start with its config within {timeout}"

@@ -17,7 +17,7 @@ use crate::commands::{power, reset, rollout};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::target::Target;
-use crate::wait::{self, ProgressPrinter, WaitGoal, WaitOutcome};
+use crate::wait::{self, PollOutcome, ProgressPrinter, WaitGoal, WaitOutcome};
 
 /// How long a refused removal is retried. After a machine fails, etcd elects a leader within
 /// seconds, and Kubernetes marks the Node as not Ready after about a minute.
@@ -329,16 +329,19 @@ async fn retry<T>(
     subject: &str,
     mut attempt: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let (started, mut progress) = (Instant::now(), ProgressPrinter::new(name));
-    loop {
-        match attempt().await {
-            Err(failure) if started.elapsed() < REMOVAL_TIMEOUT => {
-                progress.print_if_changed(subject, &format!("retrying: {}", failure.message));
-            }
-            result => return result,
-        }
-        progress
-            .pause_between_polls("the removal to be accepted", RETRY_DELAY)
-            .await;
-    }
+    let poll = async || match attempt().await {
+        Err(failure) => PollOutcome::Pending {
+            states: vec![(subject.to_owned(), format!("retrying: {}", failure.message))],
+            on_timeout: Err(failure),
+        },
+        accepted => PollOutcome::Finished(accepted),
+    };
+    ProgressPrinter::new(name)
+        .poll_until_finished(
+            "the removal to be accepted",
+            RETRY_DELAY,
+            REMOVAL_TIMEOUT,
+            poll,
+        )
+        .await
 }

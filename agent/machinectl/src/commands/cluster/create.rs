@@ -25,10 +25,12 @@ use crate::identity;
 use crate::kubeconfig;
 use crate::session::{self, Session};
 use crate::target::{self, Target};
-use crate::wait::{self, ProgressPrinter, WaitGoal};
+use crate::wait::{self, PollOutcome, ProgressPrinter, WaitGoal};
 
 /// The validity of a new virtual machine's enrolment bundle.
 pub(super) const ENROLMENT_BUNDLE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The pause between two requests to a machine that is still starting.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a machine may take from power-on until its API responds, on typical hardware.
 const ENROL_TIMEOUT_SECONDS: u64 = 60;
 /// How long a machine may take from accepting its config until it serves the machine API with its
@@ -272,9 +274,15 @@ impl LocalClusterStartContext<'_> {
             "enrolment",
             "waiting for the virtual machine to boot and accept its config",
         );
-        let enrolling = Box::pin(self.retry_until_deadline(target, deadline, "enrol", try_once));
+        let attempt =
+            async || self.retry_if_transient(target, deadline, "enrol", Box::pin(try_once()).await);
         let message = match progress
-            .run_with_still_waiting_messages("the virtual machine to boot", enrolling)
+            .poll_until_finished(
+                "the virtual machine to boot",
+                RETRY_DELAY,
+                deadline,
+                attempt,
+            )
             .await?
         {
             Some(generation) => format!("config accepted as generation {generation}"),
@@ -303,10 +311,11 @@ impl LocalClusterStartContext<'_> {
             Ok(Some(response.order))
         };
         let deadline = self.speed.scaled_timeout(API_READY_TIMEOUT_SECONDS);
-        let requesting =
-            Box::pin(self.retry_until_deadline(target, deadline, "bootstrap", try_once));
+        let attempt = async || {
+            self.retry_if_transient(target, deadline, "bootstrap", Box::pin(try_once()).await)
+        };
         let message = match progress
-            .run_with_still_waiting_messages("the machine API", requesting)
+            .poll_until_finished("the machine API", RETRY_DELAY, deadline, attempt)
             .await?
         {
             Some(operation_id) => format!("requested (operation {operation_id})"),
@@ -316,49 +325,40 @@ impl LocalClusterStartContext<'_> {
         Ok(())
     }
 
-    /// Retries `try_once` while the machine is unreachable or is switching certificates. Gives up
-    /// at the deadline, or if the machine's QEMU process has exited.
-    async fn retry_until_deadline<T>(
+    /// Decides whether to repeat a request: only while the machine is unreachable or is switching
+    /// certificates, and its QEMU process is still running.
+    fn retry_if_transient<T>(
         &self,
         target: &Target,
         deadline: Duration,
         operation: &str,
-        try_once: impl AsyncFn() -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let started = Instant::now();
-        let machine = self
-            .state
-            .machines
-            .iter()
-            .find(|m| m.name == target.label());
-        loop {
-            let failure = match try_once().await {
-                Ok(done) => return Ok(done),
-                Err(failure) => failure,
-            };
-            let transient = matches!(
+        result: Result<T, Failure>,
+    ) -> PollOutcome<Result<T, Failure>> {
+        let is_transient = |failure: &Failure| {
+            matches!(
                 failure.kind,
                 FailureKind::Unreachable | FailureKind::NotPermitted
-            ) || failure.unimplemented;
-            if !transient {
-                return Err(failure);
-            }
-            if machine.is_some_and(|machine| self.vm_files(machine).running_pid().is_none()) {
-                return Err(Failure::failed(format!(
-                    "{operation}: the QEMU process of machine {target} has exited"
-                )));
-            }
-            if started.elapsed() > deadline {
-                return Err(Failure {
-                    message: format!(
-                        "{operation}: gave up after {}: {}",
-                        crate::time::format_duration(deadline),
-                        failure.message
-                    ),
-                    ..failure
-                });
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            ) || failure.unimplemented
+        };
+        let mut failure = match result {
+            Err(failure) if is_transient(&failure) => failure,
+            result => return PollOutcome::Finished(result),
+        };
+        let mut machines = self.state.machines.iter();
+        let machine = machines.find(|machine| machine.name == target.label());
+        if machine.is_some_and(|machine| self.vm_files(machine).running_pid().is_none()) {
+            return PollOutcome::Finished(Err(Failure::failed(format!(
+                "{operation}: the QEMU process of machine {target} has exited"
+            ))));
+        }
+        failure.message = format!(
+            "{operation}: gave up after {}: {}",
+            crate::time::format_duration(deadline),
+            failure.message
+        );
+        PollOutcome::Pending {
+            states: Vec::new(),
+            on_timeout: Err(failure),
         }
     }
 

@@ -227,20 +227,15 @@ async fn connect_when_configured(
     timeout: Duration,
 ) -> Result<(ApiConnection, ListExtensionsResponse), Failure> {
     let mut progress = ProgressPrinter::new(target.label());
-    let connected = async {
-        loop {
-            if let Ok(link) = session.connect(target).await
-                && link.is_configured()
-                && let Ok(listed) = list(&link).await
-            {
-                return (link, listed);
-            }
-            progress
-                .pause_between_polls("the machine to start with its config", POLL_INTERVAL)
-                .await;
-        }
+    let query = async || {
+        let link = session.connect(target).await.ok();
+        let link = link.filter(ApiConnection::is_configured)?;
+        let listed = list(&link).await.ok()?;
+        Some((link, listed))
     };
-    tokio::time::timeout(timeout, Box::pin(connected)).await.map_err(|_| {
+    let subject = "the machine to start with its config";
+    let connected = progress.poll_until_some(subject, POLL_INTERVAL, timeout, query);
+    connected.await.ok_or_else(|| {
         let timeout = time::format_duration(timeout);
         Failure::unreachable(format!("{target}: the machine has accepted its config, but did not respond within {timeout} to receive its extensions"))
             .with_next_step("when the machine responds, send the files with machinectl extension push")
