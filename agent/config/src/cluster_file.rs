@@ -66,13 +66,11 @@ pub struct ReleaseReference {
     pub location: SourceLocation,
 }
 
-/// One value of the `rollout` section. The caller validates it as a command-line option.
+/// One value of the `rollout` section. The caller parses the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RolloutOption {
     /// The field's name in the cluster file.
     pub field: &'static str,
-    /// The corresponding flag of `machinectl rollout start`.
-    pub flag: &'static str,
     pub value: String,
     pub location: SourceLocation,
 }

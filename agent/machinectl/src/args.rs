@@ -51,7 +51,8 @@ pub use logs::{EventsArgs, LogsArgs};
 pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
 pub use raid::{RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
 pub use reset::{ResetArgs, WipeTarget};
-pub use rollout::{RolloutCommand, RolloutWaitArgs, StartRolloutArgs};
+pub(crate) use rollout::parse_gate;
+pub use rollout::{RolloutCommand, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs};
 pub use rotate::{
     RecoveryKeyArgs, RotateAdvanceArgs, RotateCommand, RotateEncryptionKeyArgs, RotateKeysArgs,
     RotateStartArgs, RotationFileArgs, RotationStopArg,

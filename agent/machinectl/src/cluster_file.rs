@@ -6,13 +6,13 @@ mod checks;
 mod configs;
 mod disk_reader;
 mod options;
+mod rollout;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use clap::{Args, FromArgMatches};
 use machine_config::cluster_file::{
     ClusterDefinition, ClusterFileProblem, MachineEntry, RenderedConfig,
 };
@@ -22,7 +22,6 @@ use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 use machine_plan::formats::os_version::OsVersion;
 
-use crate::args::StartRolloutArgs;
 use crate::documents::{ConfigDocument, InvalidFile};
 use crate::failure::Failure;
 use crate::files;
@@ -33,6 +32,7 @@ pub use checks::{MOVE_ENDPOINT_HINT, removed_machine_at};
 pub use configs::{ConfigSummary, MachineConfigs};
 pub use disk_reader::is_encrypted_file;
 use disk_reader::{DiskReader, ensure_regular_file};
+pub use rollout::RolloutSection;
 
 /// A valid cluster file, with its secrets and the config of every machine that is present.
 pub struct ClusterFile {
@@ -47,6 +47,7 @@ pub struct ClusterFile {
     pub release_version: Option<OsVersion>,
     /// The Kubernetes minor version that all configs specify.
     pub kubernetes_minor: u16,
+    pub rollout: RolloutSection,
     /// The machines that are removed or gone although they are the Kubernetes API endpoint.
     pub removed_endpoints: BTreeSet<String>,
     config_warnings: BTreeSet<String>,
@@ -146,6 +147,7 @@ impl ClusterFile {
             checks.add(machine, rendered);
         });
         let mut problems = options::check_command_line_values(&definition);
+        let rollout = RolloutSection::parse(&definition.rollout, &mut problems);
         problems.extend(outcome.err().unwrap_or_default());
         for mut problem in std::mem::take(&mut checks.problems) {
             problem.error.message = definition.scrub(problem.error.message);
@@ -161,6 +163,7 @@ impl ClusterFile {
             path: path.to_owned(),
             release_version: release.and_then(|release| release.version.parse().ok()),
             kubernetes_minor: checks.kubernetes_minor(),
+            rollout,
             removed_endpoints: checks.removed_endpoints,
             config_warnings: checks.warnings,
             configs: MachineConfigs {
@@ -270,18 +273,6 @@ pub fn target_of(machine: &MachineEntry) -> Option<Target> {
     format!("{}={}", machine.name, machine.address.as_ref()?)
         .parse()
         .ok()
-}
-
-/// Parses options as `machinectl rollout start` does.
-pub fn parse_rollout_args(arguments: Vec<std::ffi::OsString>) -> Result<StartRolloutArgs, String> {
-    let command =
-        StartRolloutArgs::augment_args(clap::Command::new("rollout").no_binary_name(true));
-    let matches = command.try_get_matches_from(arguments);
-    let parsed = matches.and_then(|matches| StartRolloutArgs::from_arg_matches(&matches));
-    parsed.map_err(|error| match std::error::Error::source(&error) {
-        Some(cause) => cause.to_string(),
-        None => error.kind().to_string(),
-    })
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, Failure> {

@@ -167,7 +167,6 @@ fn parse_rollout(fields: &mut FieldReader, node: Option<&YamlNode>) -> Vec<Rollo
         };
         options.extend(values.into_iter().map(|(value, place)| RolloutOption {
             field: field.name,
-            flag: field.flag,
             value: value.to_owned(),
             location: fields.locate(place),
         }));

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
-use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, ParseGateError, RolloutGate};
+use machine_plan::rollout::{
+    MaintenanceWindow, MaxUnavailable, ParseGateError, RolloutGate, RolloutSettings,
+};
 use machine_plan::upgrade::minor_versions::{ParseMinorVersionError, VersionedComponent};
 
 use super::OutputArgs;
@@ -74,6 +76,23 @@ pub struct StartRolloutArgs {
     /// Run the preflight checks and show the order of the machines, without starting the rollout.
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
+    /// The options that a cluster file can also set.
+    #[command(flatten)]
+    pub options: RolloutOptionArgs,
+    /// Start even if a machine has rolled back from this version before.
+    #[arg(long)]
+    pub retry: bool,
+    /// Downgrade machines that run a later version.
+    #[arg(long)]
+    pub downgrade: bool,
+    /// Whether to wait for the rollout to finish.
+    #[command(flatten)]
+    pub follow: RolloutWaitArgs,
+}
+
+/// The options that `machinectl rollout start` shares with the cluster file's `rollout` section.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct RolloutOptionArgs {
     /// Maximum number of unavailable workers, as a number or a percentage such as 10%. Other machines are upgraded one at a time.
     #[arg(long, value_name = "N", default_value = "1")]
     pub max_unavailable: MaxUnavailable,
@@ -107,20 +126,29 @@ pub struct StartRolloutArgs {
     /// Comma-separated workers to leave out.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub except: Vec<String>,
-    /// Start even if a machine has rolled back from this version before.
-    #[arg(long)]
-    pub retry: bool,
-    /// Downgrade machines that run a later version.
-    #[arg(long)]
-    pub downgrade: bool,
-    /// Whether to wait for the rollout to finish.
-    #[command(flatten)]
-    pub follow: RolloutWaitArgs,
+}
+
+impl Default for RolloutOptionArgs {
+    fn default() -> Self {
+        let defaults = RolloutSettings::default();
+        Self {
+            max_unavailable: defaults.max_unavailable,
+            canary: None,
+            pause: None,
+            wait_for: defaults.gates,
+            hours: defaults.hours,
+            drain_timeout: Duration::from_secs(defaults.drain_seconds.into()),
+            budget_timeout: Duration::from_secs(defaults.budget_seconds.into()),
+            max_grace_period: None,
+            machine_timeout: Duration::from_secs(defaults.timeout_seconds.into()),
+            except: Vec::new(),
+        }
+    }
 }
 
 /// The value of `--wait-for` is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum GateArgumentError {
+pub(crate) enum GateArgumentError {
     #[error(transparent)]
     Syntax(#[from] ParseGateError),
     #[error("{hint}")]
@@ -136,7 +164,7 @@ fn parse_minor_version(
         .map(|minor| component.format_version(minor))
 }
 
-pub(super) fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
+pub(crate) fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
     let gate: RolloutGate = text.parse()?;
     gate.describe_always_open_mistake()
         .map_or(Ok(gate), |hint| {

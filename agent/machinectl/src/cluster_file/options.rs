@@ -8,7 +8,7 @@ use machine_config::unusable_content::git_leftover_error;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::rollout::{MaintenanceWindow, ParseWindowError};
 
-use super::{parse_rollout_args, target_of};
+use super::target_of;
 use crate::files;
 
 /// Git LFS pointers are smaller than this.
@@ -36,21 +36,11 @@ pub(super) fn check_command_line_values(definition: &ClusterDefinition) -> Vec<C
             problems.push(release.location.problem(path, ValueError::new(why)));
         }
     }
-    for option in &definition.rollout {
-        let argument = format!("{}={}", option.flag, option.value);
-        if let Err(why) = parse_rollout_args(vec!["release".into(), argument.into()]) {
-            let path = format!("rollout.{}", option.field);
-            let error = time_zone_error(&option.value)
-                .filter(|_| option.field == "maintenanceWindows")
-                .unwrap_or_else(|| ValueError::new(why));
-            problems.push(option.location.problem(&path, error));
-        }
-    }
     problems
 }
 
 /// The parser's own hint for a time zone name is a command substitution, which needs a shell.
-fn time_zone_error(text: &str) -> Option<ValueError> {
+pub(super) fn time_zone_error(text: &str) -> Option<ValueError> {
     let Err(ParseWindowError::NamedTimeZone { zone, window }) = text.parse::<MaintenanceWindow>()
     else {
         return None;

@@ -24,7 +24,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use machine_config::cluster_file::MachineEntry;
-use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 pub(super) use converge::apply;
 
@@ -150,17 +149,11 @@ impl ManagedCluster {
     }
 
     fn goal(&self, args: &ClusterPlanArgs, can_read_codes: bool) -> Goal {
-        let rollout_values = |field: &'static str| {
-            let options = self.file.definition.rollout.iter();
-            let options = options.filter(move |option| option.field == field);
-            options.map(|option| option.value.as_str())
-        };
-        let parse_etcd = |text| VersionedComponent::Etcd.parse_minor(text).ok();
         Goal {
             release: self.file.release_version,
             kubernetes_minor: self.file.kubernetes_minor,
-            etcd_minor: rollout_values("etcd").find_map(parse_etcd),
-            except: rollout_values("except").map(str::to_owned).collect(),
+            etcd_minor: self.file.rollout.etcd_minor,
+            except: self.file.rollout.options.except.iter().cloned().collect(),
             selected: self.selected.clone(),
             bootstrap: args.bootstrap,
             replace: args.replace.iter().cloned().collect(),

@@ -328,18 +328,23 @@ fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> Roll
             ..release.map(ReleaseFile::metadata).unwrap_or_default()
         }),
         options: Some(RolloutOptions {
-            max_unavailable: args.max_unavailable.to_string(),
-            canary_seconds: args.canary.map_or(0, seconds),
-            pause_seconds: args.pause.map_or(0, seconds),
-            drain_seconds: seconds(args.drain_timeout),
-            budget_seconds: seconds(args.budget_timeout),
-            max_grace_seconds: args.max_grace_period.map_or(0, seconds),
-            machine_timeout_seconds: seconds(args.machine_timeout),
-            hours: args.hours.iter().map(ToString::to_string).collect(),
-            wait_for: args.wait_for.iter().map(ToString::to_string).collect(),
+            max_unavailable: args.options.max_unavailable.to_string(),
+            canary_seconds: args.options.canary.map_or(0, seconds),
+            pause_seconds: args.options.pause.map_or(0, seconds),
+            drain_seconds: seconds(args.options.drain_timeout),
+            budget_seconds: seconds(args.options.budget_timeout),
+            max_grace_seconds: args.options.max_grace_period.map_or(0, seconds),
+            machine_timeout_seconds: seconds(args.options.machine_timeout),
+            hours: args.options.hours.iter().map(ToString::to_string).collect(),
+            wait_for: args
+                .options
+                .wait_for
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             downgrade: args.downgrade,
         }),
-        except: args.except.clone(),
+        except: args.options.except.clone(),
         retry: args.retry,
         kubernetes: args.kubernetes.clone().unwrap_or_default(),
         etcd: args.etcd.clone().unwrap_or_default(),
@@ -354,6 +359,7 @@ async fn start(
     expected_version: Option<OsVersion>,
 ) -> Result<(Rollout, Vec<String>), Failure> {
     for warning in args
+        .options
         .hours
         .iter()
         .filter_map(machine_plan::rollout::MaintenanceWindow::cron_weekday_warning)

@@ -1,18 +1,20 @@
 //! Carries out the steps of one phase, with the code of the single-purpose commands.
 
-use std::ffi::{OsStr, OsString};
 use std::time::{Duration, Instant};
 
 use machine_config::cluster_file::MachineEntry;
 use machine_plan::formats::api_states::RolloutPhase;
+use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRequest};
 
 use super::observed::{Survey, SurveyedMachine};
 use super::plan::{Action, Plan, RolloutTarget, Step};
 use super::{ManagedCluster, compare, report};
-use crate::args::{ApplyClusterArgs, StartRolloutArgs};
+use crate::args::{
+    ApplyClusterArgs, ExtensionFileArgs, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs,
+};
 use crate::client::ApiConnection;
-use crate::cluster_file::{parse_rollout_args, target_of};
+use crate::cluster_file::target_of;
 use crate::commands::{power, reset, rollout};
 use crate::failure::Failure;
 use crate::session::Session;
@@ -264,7 +266,7 @@ impl Executor<'_> {
 
     /// Starts a rollout to `target`, if that is set, and follows the cluster's rollout to its end.
     async fn run_rollout(&self, target: Option<&RolloutTarget>) -> Result<(), Failure> {
-        let start = target.map(|target| self.rollout_args(target)).transpose()?;
+        let start = target.map(|target| self.rollout_args(target));
         let version = target.and_then(|target| target.release);
         let own = &self.cluster.session;
         let session = Session::from_context(own.context.clone(), own.limits);
@@ -287,39 +289,32 @@ impl Executor<'_> {
         }
     }
 
-    fn rollout_args(&self, target: &RolloutTarget) -> Result<StartRolloutArgs, Failure> {
-        let definition = &self.cluster.file.definition;
-        let options = definition.rollout.iter();
-        let options = options.filter(|option| !matches!(option.field, "etcd" | "except"));
-        let mut flags: Vec<_> = options
-            .map(|one| format!("{}={}", one.flag, one.value))
-            .collect();
-        flags.extend(
-            target
+    fn rollout_args(&self, target: &RolloutTarget) -> StartRolloutArgs {
+        let file = &self.cluster.file;
+        let release = target.release.and(file.definition.release.as_ref());
+        let paths = release.map_or_else(Vec::new, |_| file.definition.extension_files.clone());
+        StartRolloutArgs {
+            release: release.map(|release| release.file.clone()),
+            kubernetes: target
                 .kubernetes_minor
-                .map(|minor| format!("--kubernetes=v1.{minor}")),
-        );
-        flags.extend(target.etcd_minor.map(|minor| format!("--etcd=3.{minor}")));
-        flags.extend(target.except.iter().map(|name| format!("--except={name}")));
-        let mut arguments: Vec<OsString> = flags.into_iter().map(Into::into).collect();
-        if let Some(release) = definition
-            .release
-            .as_ref()
-            .filter(|_| target.release.is_some())
-        {
-            arguments.extend(
-                release
-                    .digest
-                    .iter()
-                    .map(|digest| format!("--digest={digest}").into()),
-            );
-            for path in &definition.extension_files {
-                arguments.push([OsStr::new("--extension"), path.as_os_str()].join(OsStr::new("=")));
-            }
-            arguments.extend(["--".into(), release.file.clone().into()]);
+                .map(|minor| VersionedComponent::ApiServer.format_version(minor)),
+            etcd: target
+                .etcd_minor
+                .map(|minor| VersionedComponent::Etcd.format_version(minor)),
+            digest: release.and_then(|release| release.digest.clone()),
+            extensions: ExtensionFileArgs { paths },
+            dry_run: false,
+            options: RolloutOptionArgs {
+                except: target.except.clone(),
+                ..file.rollout.options.clone()
+            },
+            retry: false,
+            downgrade: false,
+            follow: RolloutWaitArgs {
+                wait: true,
+                timeout: self.args.rollout_timeout,
+            },
         }
-        parse_rollout_args(arguments)
-            .map_err(|why| Failure::usage(format!("invalid rollout options: {why}")))
     }
 }
 
