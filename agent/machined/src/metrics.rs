@@ -1,6 +1,8 @@
 //! Renders the machine's status as Prometheus metrics. Labels use only stable identifiers, never
 //! messages.
 
+mod encoding;
+
 use std::collections::BTreeMap;
 
 use machine_node::host::pressure::ResourcePressure;
@@ -8,56 +10,14 @@ use machine_plan::health::probe::Probe;
 use machine_plan::pki::key_rotation::KeyRotationState;
 use machine_plan::rollout::{MachineUpgradeState, Rollout};
 use machine_plan::storage::mirror::status::{MirrorStatus, RaidMemberState};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
 
 use crate::ca_expiry::CaExpiry;
 use crate::status::StatusBoard;
+use encoding::{Metric, bool_value, counter, encode, gauge, number, seconds, unlabeled};
 
 /// The HTTP content type of the metrics: OpenMetrics text.
 pub const OPENMETRICS_CONTENT_TYPE: &str =
     "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-type Labels = Vec<(&'static str, String)>;
-
-/// A metric family with its samples.
-#[derive(Debug)]
-struct Metric {
-    name: &'static str,
-    help: &'static str,
-    /// Whether the metric is a counter rather than a gauge.
-    is_counter: bool,
-    samples: Vec<(Labels, f64)>,
-}
-
-#[derive(Debug)]
-struct Metrics(Vec<Metric>);
-
-impl Collector for Metrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        for metric in &self.0 {
-            let kind = if metric.is_counter {
-                MetricType::Counter
-            } else {
-                MetricType::Gauge
-            };
-            let mut family = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
-            for (labels, value) in &metric.samples {
-                let sample = family.encode_family(labels)?;
-                if metric.is_counter {
-                    ConstCounter::new(*value).encode(sample)?
-                } else {
-                    ConstGauge::new(*value).encode(sample)?
-                }
-            }
-        }
-        Ok(())
-    }
-}
 
 /// Renders all metrics in the OpenMetrics text format. `pressure` is the kernel's pressure stall
 /// information (PSI).
@@ -80,31 +40,7 @@ pub fn render(
     all.extend(mirror.into_iter().flat_map(raid_metrics));
     all.push(ca_expiry_metric(cas));
     all.push(unfinished_rotation_metric(rotations));
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(Metrics(all)));
-    let mut text = String::new();
-    let _infallible = text::encode(&mut text, &registry);
-    text
-}
-
-fn gauge(name: &'static str, help: &'static str, samples: Vec<(Labels, f64)>) -> Metric {
-    Metric {
-        name,
-        help,
-        is_counter: false,
-        samples,
-    }
-}
-
-fn counter(name: &'static str, help: &'static str, samples: Vec<(Labels, f64)>) -> Metric {
-    Metric {
-        is_counter: true,
-        ..gauge(name, help, samples)
-    }
-}
-
-fn unlabeled(value: f64) -> Vec<(Labels, f64)> {
-    vec![(Vec::new(), value)]
+    encode(all)
 }
 
 fn status_metrics(board: &StatusBoard) -> Vec<Metric> {
@@ -421,19 +357,6 @@ fn pressure_metrics(pressure: &[ResourcePressure]) -> [Metric; 2] {
             samples(|one| one.stalled),
         ),
     ]
-}
-
-fn bool_value(is: bool) -> f64 {
-    f64::from(u8::from(is))
-}
-
-/// Converts a count to `f64`, the only sample type in Prometheus.
-fn number(value: u64) -> f64 {
-    value as f64
-}
-
-fn seconds(milliseconds: i64) -> f64 {
-    milliseconds as f64 / 1000.0
 }
 
 #[cfg(test)]
