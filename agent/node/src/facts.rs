@@ -90,6 +90,7 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
         addresses,
         subnets: subnets.into_iter().collect(),
         control_planes: Vec::new(),
+        peer_addresses: Vec::new(),
         nameservers: upstream_dns_servers(),
         seed_network: NetworkSettings::default(),
         extensions: ExtensionFacts::default(),

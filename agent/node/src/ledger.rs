@@ -8,7 +8,8 @@
 //!   [`network_trial`].
 //! - `bootstrap.order`: the bootstrap operation; see [`bootstrap`].
 //! - `machine.order`: an open reset, which the agent's store of machine operations keeps here.
-//! - `control-planes`: the addresses of the control planes; see [`control_planes`].
+//! - `control-planes`: the addresses of the control planes; see [`addresses`].
+//! - `peer-addresses`: the addresses of the other Nodes, for the firewall; see [`addresses`].
 //! - `etcd.membership`: this machine's etcd membership; see [`membership`].
 //! - `extras`: the extra settings with which components have run; see [`extras`].
 //! - `minors`, `minors.copy`: the Kubernetes and etcd minor versions to which the machine is
@@ -23,8 +24,8 @@
 //! that could disagree with them.
 
 mod active;
+mod addresses;
 mod bootstrap;
-mod control_planes;
 mod entry;
 mod etcd;
 mod extras;
@@ -36,6 +37,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -186,6 +188,7 @@ struct Inner {
     /// writes.
     copy_is_behind: bool,
     settings_history: Option<ExtraSettingsHistory>,
+    peer_addresses: Vec<IpAddr>,
     key_rotation: KeyRotationState,
 }
 
@@ -209,6 +212,7 @@ impl Ledger {
             pins: pins.with_pending_kubelet_upgrade(&clock().boot_id),
             copy_is_behind,
             settings_history: extras::read_settings_history(directory),
+            peer_addresses: addresses::read(directory, addresses::PEERS_FILE),
             key_rotation: key_rotation::read(directory)?,
         };
         inner.apply_key_rotation();

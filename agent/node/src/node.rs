@@ -90,6 +90,7 @@ impl Node {
     pub fn collect_host_facts(&self, entry: &ConfigEntry) -> HostFacts {
         HostFacts {
             control_planes: self.ledger.control_plane_addresses(),
+            peer_addresses: self.ledger.peer_addresses(),
             seed_network: sources::seed_network::stored_seed_network(),
             extensions: extension_boot::observe_extensions(&self.ledger).facts(),
             ..facts::observe_host(&entry.bundle.config)

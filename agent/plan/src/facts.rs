@@ -32,6 +32,10 @@ pub struct HostFacts {
     /// boot.
     #[serde(default)]
     pub control_planes: Vec<IpAddr>,
+    /// The last known node IPs of the cluster's other Nodes, sorted. Only the firewall may use
+    /// them, so that a joining node restarts no component.
+    #[serde(skip)]
+    pub peer_addresses: Vec<IpAddr>,
     /// The DNS servers that the machine uses, in order of preference. Empty if none are known.
     #[serde(default)]
     pub nameservers: Vec<IpAddr>,
@@ -68,6 +72,7 @@ impl HostFacts {
             addresses: vec![node_ip],
             subnets: Vec::new(),
             control_planes: Vec::new(),
+            peer_addresses: Vec::new(),
             nameservers: Vec::new(),
             seed_network: NetworkSettings::default(),
             extensions: ExtensionFacts::default(),

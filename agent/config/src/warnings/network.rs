@@ -186,7 +186,7 @@ fn selector_text(selector: &InterfaceSelector) -> &str {
 }
 
 /// Warns about metrics ports that listen on a non-loopback address, but that the firewall opens
-/// only to pods.
+/// only to pods and nodes.
 fn firewalled_metrics_ports(config: &MachineConfig) -> Option<String> {
     let firewall = &config.network().firewall;
     let is_allowed = |port: &u16| {
@@ -211,7 +211,7 @@ fn firewalled_metrics_ports(config: &MachineConfig) -> Option<String> {
     let blocked: Vec<_> = blocked.map(|port| port.to_string()).collect();
     (firewall.enabled && !blocked.is_empty()).then(|| {
         format!(
-            "the firewall allows only pods to reach the metrics ports {}: add a rule to machine.network.firewall.ingress to allow other clients",
+            "the firewall allows only pods and nodes to reach the metrics ports {}: add a rule to machine.network.firewall.ingress to allow other clients",
             blocked.join(", ")
         )
     })

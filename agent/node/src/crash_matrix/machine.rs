@@ -42,7 +42,7 @@ mount --make-rprivate /
 for folder in /etc /run /var/lib; do mount -t tmpfs none $folder; done";
 
 /// The units that the test's systemd knows.
-static UNITS: [&str; 10] = [
+static UNITS: [&str; 11] = [
     "systemd-modules-load.service",
     "systemd-sysctl.service",
     "systemd-networkd.service",
@@ -53,6 +53,7 @@ static UNITS: [&str; 10] = [
     "haproxy.service",
     "keepalived.service",
     "machined-etcd-restore.service",
+    "machined-firewall.service",
 ];
 
 /// Runs a test in new mount, network and hostname namespaces.
@@ -125,6 +126,7 @@ pub(super) type Units = &'static [&'static str];
 pub(super) fn units(stage: Stage) -> Units {
     match stage {
         Stage::Host => &UNITS[..5],
+        Stage::Firewall => &["machined-firewall.service"],
         Stage::Runtime => &["containerd.service"],
         Stage::Kubelet => &["kubelet.service"],
         Stage::Endpoint => &["haproxy.service", "keepalived.service"],

@@ -145,6 +145,16 @@ pub(super) const fn keep_control_planes() -> Scenario {
     }
 }
 
+pub(super) const fn store_peer_addresses() -> Scenario {
+    Scenario {
+        mock_observations: |_, observed| {
+            observed.kube.peers = Probe::Seen([peer("w1", 17)].into());
+        },
+        survives_power_cut: true,
+        ..scenario("StorePeerAddresses", Stage::Firewall)
+    }
+}
+
 pub(super) const fn set_routes() -> Scenario {
     Scenario {
         mock_observations: |_, observed| {

@@ -1,4 +1,4 @@
-//! The [`Ledger`] methods for control plane addresses, etcd membership, etcd operations and extra
+//! The [`Ledger`] methods for machine addresses, etcd membership, etcd operations and extra
 //! settings.
 
 use std::net::IpAddr;
@@ -7,18 +7,38 @@ use std::path::PathBuf;
 use machine_plan::etcd::membership::EtcdMembershipRecord;
 use machine_plan::etcd::operation::{EtcdOperation, EtcdOperationKind};
 
-use super::{ExtraSettingsHistory, Ledger, LedgerError, control_planes, etcd, extras, membership};
+use super::addresses::{self, CONTROL_PLANES_FILE, PEERS_FILE};
+use super::{ExtraSettingsHistory, Ledger, LedgerError, etcd, extras, membership};
 
 impl Ledger {
     /// Returns the stored control plane addresses. If the file is unreadable, the list is empty
     /// until the cluster is queried again.
     pub fn control_plane_addresses(&self) -> Vec<IpAddr> {
-        control_planes::read(&self.directory)
+        addresses::read(&self.directory, CONTROL_PLANES_FILE)
     }
 
     /// Stores the control plane addresses durably.
     pub fn store_control_plane_addresses(&self, addresses: &[IpAddr]) -> Result<(), LedgerError> {
-        self.track_write_failure(control_planes::write(&self.directory, addresses))
+        self.track_write_failure(addresses::write(
+            &self.directory,
+            CONTROL_PLANES_FILE,
+            addresses,
+        ))
+    }
+
+    /// Returns the last known addresses of the cluster's other Nodes.
+    pub fn peer_addresses(&self) -> Vec<IpAddr> {
+        self.lock().peer_addresses.clone()
+    }
+
+    /// Stores the addresses of the other Nodes. If the write fails, the addresses still apply until
+    /// the agent exits, so that a full disk cannot make the firewall block a new node.
+    pub fn store_peer_addresses(&self, peers: &[IpAddr]) {
+        self.lock().peer_addresses = peers.to_vec();
+        let written = addresses::write(&self.directory, PEERS_FILE, peers);
+        if let Err(error) = self.track_write_failure(written) {
+            tracing::warn!("cannot store the other nodes' addresses for the firewall: {error}");
+        }
     }
 
     /// Returns this machine's stored etcd membership, if any.

@@ -111,6 +111,10 @@ impl Node {
             Action::KeepControlPlanes { addresses } => {
                 Ok(self.ledger.store_control_plane_addresses(addresses)?)
             }
+            Action::StorePeerAddresses { addresses } => {
+                self.ledger.store_peer_addresses(addresses);
+                Ok(())
+            }
             Action::ApplyObjects {
                 objects,
                 kept,

@@ -10,12 +10,13 @@ use crate::testing::space::NetNamespace;
 /// Renders the firewall rules of a machine with this role, whose node subnet is the subnet of its
 /// own link.
 fn rules(role: &str, machine: &str, cluster: &str) -> String {
-    rules_with_control_planes(&[], role, machine, cluster)
+    rules_with_machines(&[], &[], role, machine, cluster)
 }
 
-/// Like `rules`, but with the addresses of other control planes.
-fn rules_with_control_planes(
+/// Like `rules`, but with the addresses of other control planes and of other Nodes.
+fn rules_with_machines(
     control_planes: &[&str],
+    peers: &[&str],
     role: &str,
     machine: &str,
     cluster: &str,
@@ -36,6 +37,7 @@ fn rules_with_control_planes(
             .iter()
             .map(|ip| ip.parse().unwrap())
             .collect(),
+        peer_addresses: peers.iter().map(|ip| ip.parse().unwrap()).collect(),
         ..HostFacts::with_node_ip("10.9.0.1".parse().unwrap())
     };
     render::firewall_rules(&config, &facts)
@@ -46,7 +48,7 @@ fn rules_with_control_planes(
 
 #[test]
 fn threat_model_doc_lists_the_open_ports_of_each_role() {
-    let mut table = "| role | to everybody | to nodes |\n|---|---|---|\n".to_owned();
+    let mut table = "| role | to everybody | to node subnets |\n|---|---|---|\n".to_owned();
     let members = "  etcd:\n    members: [10.9.0.1]\n";
     for (role, cluster) in [("controlplane", ""), ("worker", ""), ("etcd", members)] {
         let rules = rules(role, "", cluster);

@@ -90,6 +90,11 @@ pub enum Action {
         /// The node IPs of the control planes, sorted.
         addresses: Vec<IpAddr>,
     },
+    /// Stores the addresses of the other Nodes, from which the next pass renders the firewall rules.
+    StorePeerAddresses {
+        /// The node IPs, sorted.
+        addresses: Vec<IpAddr>,
+    },
     /// Applies Kubernetes objects in order with server-side apply, then deletes unwanted objects
     /// that the agent still owns.
     ApplyObjects {

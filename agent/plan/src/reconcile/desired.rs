@@ -132,6 +132,9 @@ pub struct DesiredState {
     pub virtual_ip: Option<DesiredUnit>,
     /// The control plane addresses that this machine has stored.
     pub control_planes: Vec<IpAddr>,
+    /// The addresses of other Nodes from which the firewall rules were rendered.
+    #[serde(skip)]
+    pub(crate) peer_addresses: Vec<IpAddr>,
     /// The kubelet unit, or `None` if the machine is not a Kubernetes node.
     pub kubelet: Option<DesiredUnit>,
     /// The API server's static pod manifest.
@@ -241,6 +244,7 @@ impl DesiredState {
             virtual_ip: render::keepalived_files(config, facts)
                 .map(|files| DesiredUnit::new(VIRTUAL_IP_UNIT, "/etc/keepalived/", files)),
             control_planes: facts.control_planes.clone(),
+            peer_addresses: facts.peer_addresses.clone(),
             kubelet: node.then(|| {
                 let files = render::kubelet_files(config, facts, Some(secrets));
                 DesiredUnit::new("kubelet.service", "/var/lib/kubelet/", files)

@@ -52,6 +52,9 @@ pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile
         if filters_input {
             write_subnet_set(&mut text, TrafficSource::Nodes, &nodes);
         }
+        if filters_input && node {
+            write_peer_sets(&mut text, &facts.peer_addresses);
+        }
         if node {
             write_subnet_set(&mut text, TrafficSource::Pods, config.pod_subnets());
         }
@@ -164,6 +167,23 @@ fn write_subnet_set(text: &mut String, source: TrafficSource, subnets: &[IpNet])
                  elements = {{ {elements} }}\n    }}\n"
             );
         }
+    }
+}
+
+/// Writes the sets of the other Nodes' addresses. They are separate from the node subnets, which
+/// may reach etcd, because a kubelet can report any address.
+fn write_peer_sets(text: &mut String, addresses: &[IpAddr]) {
+    text.push_str("    # The addresses of the other Nodes, from the Kubernetes API.\n");
+    for (name, kind, v4) in [
+        ("peers4", "ipv4_addr", true),
+        ("peers6", "ipv6_addr", false),
+    ] {
+        let _infallible = writeln!(text, "    set {name} {{\n        type {kind}");
+        let elements = join(addresses.iter().filter(|ip| ip.is_ipv4() == v4)).replace(',', ", ");
+        if !elements.is_empty() {
+            let _infallible = writeln!(text, "        elements = {{ {elements} }}");
+        }
+        text.push_str("    }\n");
     }
 }
 
@@ -290,6 +310,10 @@ impl InputChainWriter<'_> {
             self.accept_from(TrafficSource::Nodes, "tcp dport 2379-2380");
             self.rule("tcp dport 2379-2380 drop");
         }
+        // The sending node translates a Service's address, so `ct status dnat` does not match here.
+        self.comment("Other Nodes: tunnels, and Services with a backend on the host network.");
+        self.rule("ip saddr @peers4 accept");
+        self.rule("ip6 saddr @peers6 accept");
         self.comment("kubelet, and kube-proxy's health check.");
         let [kubelet, kube_proxy] = KUBELET_PORTS;
         self.accept_from(

@@ -133,6 +133,53 @@ fn ports_open_to_nodes_outsiders_and_pods_follow_the_role_and_firewall_config() 
 }
 
 #[test]
+fn registered_node_in_another_subnet_reaches_all_ports_except_etcd_until_it_is_deleted() {
+    let lab = lab();
+    let many: Vec<String> = (0..5000)
+        .flat_map(|n| {
+            [
+                format!("10.8.{}.{}", n / 256, n % 256),
+                format!("fd08::{n:x}"),
+            ]
+        })
+        .collect();
+    let mut peers: Vec<&str> = many.iter().map(String::as_str).collect();
+    let cluster = "  networkAddon: {type: none}\n  proxy: {enabled: false}\n";
+    let deleted = rules_with_machines(&[], &peers, "controlplane", "", cluster);
+    peers.extend(["192.0.2.2", "2001:db8::2"]);
+    let registered = rules_with_machines(&[], &peers, "controlplane", "", cluster);
+
+    lab.node.load(&registered).unwrap();
+    let [same_subnet, other_subnet, _] = lab.reachable_ports();
+    let mut all_but_etcd = PORTS.to_vec();
+    all_but_etcd.retain(|port| !(2379..=2380).contains(port));
+    assert_eq!(other_subnet, all_but_etcd);
+    assert_eq!(same_subnet, [2379, 2380, 6443, 10250, 10256, 30080, 50000]);
+
+    lab.node.load(&deleted).unwrap();
+    let [_, other_subnet, _] = lab.reachable_ports();
+    assert_eq!(other_subnet, [6443, 30080, 50000]);
+}
+
+#[test]
+fn service_reaches_a_host_network_backend_on_another_node() {
+    let lab = lab();
+    let proxy = "table ip proxy {\n chain output {\n type nat hook output priority -100;\n \
+        ip daddr 10.96.0.7 tcp dport 443 dnat to 10.9.0.1:9100\n }\n}\n";
+    lab.peer.load(proxy).unwrap();
+    lab.peer.ip("route add 10.96.0.0/16 via 10.9.0.1");
+    // An ingress rule adds sources, and does not close its port to Nodes.
+    let machine =
+        "  network: {firewall: {ingress: [{name: a, ports: [9100], subnets: [192.0.2.0/24]}]}}\n";
+    for (registered, connections) in [("10.9.0.3", 0), ("10.9.0.2", 1)] {
+        let rules = rules_with_machines(&[], &[registered], "worker", machine, "");
+        lab.node.load(&rules).unwrap();
+        let reached = lab.peer.reaches("10.96.0.7".parse().unwrap(), &[443]);
+        assert_eq!(reached.len(), connections, "{registered}");
+    }
+}
+
+#[test]
 fn rules_are_replaced_atomically_and_other_tables_are_untouched() {
     let lab = lab();
     // The rule that kube-proxy creates for a Service whose pod uses the host network.
@@ -337,8 +384,13 @@ for _ in range(3):
     );
     two.ip("address add 10.9.0.3/24 dev en0");
     let virtual_ip = "  virtualIP: {address: 10.9.0.100}\n";
-    let rules =
-        rules_with_control_planes(&["10.9.0.1", "10.9.0.2"], "controlplane", "", virtual_ip);
+    let rules = rules_with_machines(
+        &["10.9.0.1", "10.9.0.2"],
+        &[],
+        "controlplane",
+        "",
+        virtual_ip,
+    );
     one.load(&rules).unwrap();
     let behind = "table inet behind {\nchain in {\ntype filter hook input priority 100\n\
                   meta l4proto 112 counter\n}\n}\n";

@@ -28,6 +28,7 @@ impl Action {
                 let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
                 format!("control planes {}", addresses.join(", "))
             }
+            Self::StorePeerAddresses { addresses } => pluralize(addresses.len(), "node IP"),
             Self::ApplyObjects { objects, .. } => pluralize(objects.len(), "object"),
             Self::MarkNode { name, .. }
             | Self::UntaintNode { name, .. }
@@ -95,6 +96,7 @@ impl fmt::Display for Action {
                 "stop the outdated {object}, which kubelet has not stopped"
             ),
             Self::KeepControlPlanes { .. } => write!(f, "store the addresses of {object}"),
+            Self::StorePeerAddresses { .. } => write!(f, "store {object} for the firewall"),
             Self::ApplyObjects { .. } => write!(f, "apply {object}"),
             Self::MarkNode { .. } => {
                 write!(f, "update the labels, annotations and taints of {object}")

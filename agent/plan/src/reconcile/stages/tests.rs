@@ -208,6 +208,7 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
         | Action::PromoteMember { .. }
         | Action::RemoveMember { .. }
         | Action::KeepControlPlanes { .. }
+        | Action::StorePeerAddresses { .. }
         | Action::UpdateMember { .. }
         | Action::AcquireLock { .. }
         | Action::ReleaseLock { .. }
@@ -611,7 +612,9 @@ fn routes(observed: &ObservedState) -> Vec<String> {
 
 #[test]
 fn pod_routes_follow_nodes_and_survive_an_api_server_outage() {
-    let desired = desired();
+    // The model has a fixed desired state, so its firewall cannot follow the nodes.
+    let no_firewall = "machine:\n  network: {firewall: {enabled: false}}\n";
+    let desired = desired_of(&DOCUMENT.replacen("machine:\n", no_firewall, 1));
     let mut observed = fresh(&desired);
     observed.orders.bootstrap_ordered = true;
     settle(&desired, &mut observed, 0);

@@ -59,7 +59,7 @@ pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
     ));
     if gates::NODE_READS_ONLY_OWN_NODE_OBJECT.applies_to(version) {
         // A worker's agent reads the other nodes to check that one can take its pods before it goes
-        // down, to discover control planes, and to set the routes of the built-in network.
+        // down, to discover control planes, and to set its firewall and pod routes.
         let name = "machined:read-nodes";
         objects.push(json!({
             "apiVersion": RBAC_V1,

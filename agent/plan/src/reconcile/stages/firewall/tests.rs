@@ -1,5 +1,6 @@
 //! Tests single reconcile passes of the firewall stage.
 
+use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
 
 use machine_config::Role;
@@ -17,13 +18,19 @@ const DOCUMENT: &str =
     include_str!("../../../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 
 fn desired(machine: &str, control_planes: &[&str]) -> DesiredState {
+    desired_with_peers(machine, control_planes, &[])
+}
+
+fn parse_addresses(addresses: &[&str]) -> Vec<IpAddr> {
+    addresses.iter().map(|ip| ip.parse().unwrap()).collect()
+}
+
+fn desired_with_peers(machine: &str, control_planes: &[&str], peers: &[&str]) -> DesiredState {
     let document = DOCUMENT.replacen("machine:\n", &format!("machine:\n{machine}"), 1);
     let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
     let facts = HostFacts {
-        control_planes: control_planes
-            .iter()
-            .map(|ip| ip.parse().unwrap())
-            .collect(),
+        control_planes: parse_addresses(control_planes),
+        peer_addresses: parse_addresses(peers),
         ..HostFacts::with_node_ip("10.0.2.15".parse().unwrap())
     };
     let secrets = bundle.secrets.unwrap();
@@ -120,4 +127,86 @@ fn control_planes_and_firewalled_workers_store_control_plane_addresses() {
         let keep = Verdict::from_actions(vec![Action::KeepControlPlanes { addresses }]);
         assert_eq!(verdict == keep, learns, "{verdict:?}");
     }
+}
+
+/// Returns the state of a machine that has loaded its rules and lists Nodes with these addresses.
+fn loaded_with_nodes(desired: &DesiredState, nodes: &[&[&str]]) -> ObservedState {
+    let peers = nodes.iter().map(|addresses| ObservedPeerNode {
+        addresses: parse_addresses(addresses),
+        ..ObservedPeerNode::default()
+    });
+    let mut observed = loaded(desired);
+    observed.kube.peers = Probe::Seen(peers.collect());
+    observed
+}
+
+fn assert_stores(desired: &DesiredState, nodes: &[&[&str]], expected: &[&str]) {
+    let observed = loaded_with_nodes(desired, nodes);
+    let addresses = parse_addresses(expected);
+    assert_eq!(
+        plan_single_stage(Stage::Firewall, desired, &observed, 0).unwrap(),
+        Verdict::from_actions(vec![Action::StorePeerAddresses { addresses }])
+    );
+}
+
+#[test]
+fn peer_addresses_follow_joining_and_deleted_nodes() {
+    let known = desired_with_peers("", &[], &["10.9.0.2"]);
+    let unchanged = loaded_with_nodes(&known, &[&["10.9.0.2"]]);
+    assert_eq!(planned_actions(&known, &unchanged), [""; 0]);
+    assert_stores(
+        &known,
+        &[&["10.9.0.2"], &["fd08::1", "10.8.0.1"]],
+        &["10.8.0.1", "10.9.0.2", "fd08::1"],
+    );
+    assert_stores(&known, &[], &[]);
+    let off = "  network: {firewall: {enabled: false}}\n";
+    let disabled = desired_with_peers(off, &[], &["10.9.0.2"]);
+    assert_stores(&disabled, &[&["10.9.0.2"]], &[]);
+}
+
+#[test]
+fn peer_addresses_are_kept_while_nodes_cannot_be_listed() {
+    let known = desired_with_peers("", &[], &["10.9.0.2"]);
+    let mut observed = loaded(&known);
+    for peers in [Probe::Absent, Probe::Unreadable("forbidden".to_owned())] {
+        observed.kube.peers = peers;
+        assert_eq!(planned_actions(&known, &observed), [""; 0]);
+    }
+}
+
+#[test]
+fn each_node_adds_at_most_one_routable_address_per_family() {
+    let nodes: [&[&str]; 4] = [
+        &[
+            "0.0.0.0",
+            "127.0.0.1",
+            "169.254.0.1",
+            "224.0.0.1",
+            "255.255.255.255",
+        ],
+        &["::", "::1", "fe80::1", "ff02::1", "::ffff:10.0.0.1"],
+        &["10.9.0.2", "10.9.0.1", "fe80::2", "fd09::2", "fd09::1"],
+        &["10.9.0.2"],
+    ];
+    assert_stores(&desired("", &[]), &nodes, &["10.9.0.2", "fd09::2"]);
+}
+
+#[test]
+fn joining_node_only_reloads_the_firewall_even_while_more_nodes_join() {
+    let (before, after) = (desired("", &[]), desired_with_peers("", &[], &["10.9.0.2"]));
+    let observed = loaded_with_nodes(&before, &[&["10.9.0.2"], &["10.9.0.3"]]);
+    assert_eq!(
+        planned_actions(&after, &observed),
+        [
+            "store 2 node IPs for the firewall",
+            "write /etc/nftables.d/machined.nft",
+            "reload machined-firewall.service"
+        ]
+    );
+    let changed = before
+        .files()
+        .zip(after.files())
+        .filter(|(old, new)| old != new);
+    assert_eq!(changed.count(), 1);
 }
