@@ -565,6 +565,25 @@ fn render_uses_a_sole_static_ipv4_address_without_dhcp_as_node_ip_else_a_placeho
 }
 
 #[test]
+fn render_previews_the_firewall_rules_for_node_subnets() {
+    let home = home();
+    generate_demo_cluster(&home);
+    let config = home.path().join("demo/cp1.yaml");
+    let text = std::fs::read_to_string(&config).unwrap();
+    for (setting, subnet) in [
+        ("dhcp: true", "192.0.2.0/24"),
+        ("addresses: [10.7.1.15/22]", "10.7.0.0/22"),
+    ] {
+        let machine = format!("machine:\n  network: {{interfaces: [{{name: eth0, {setting}}}]}}\n");
+        std::fs::write(&config, text.replacen("machine:\n", &machine, 1)).unwrap();
+        let (code, out, err) = run(&home, &["render", "demo/cp1.yaml"]);
+        assert_eq!(code, 0, "{err}");
+        assert!(out.contains(subnet), "{out}");
+        assert!(out.contains("@nodes4 tcp dport { 10250, 10256 }"), "{out}");
+    }
+}
+
+#[test]
 fn render_includes_the_kubernetes_objects_with_secrets_redacted() {
     let home = home();
     generate_demo_cluster(&home);

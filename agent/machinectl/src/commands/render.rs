@@ -112,9 +112,23 @@ fn desired_state(args: &RenderArgs, document: &ConfigDocument) -> Result<Desired
     let address = node_ip(args, config);
     let facts = HostFacts {
         interface: Some(PLACEHOLDER_INTERFACE.to_owned()),
+        subnets: link_subnets(config, address),
         ..HostFacts::with_node_ip(address)
     };
     Ok(DesiredState::new(config, secrets, &facts, None, None))
+}
+
+/// Returns the static subnets of the interface that has the node IP. If the config does not assign
+/// that address, a /24 or /64 stands in, so that the firewall rules for node subnets are rendered.
+fn link_subnets(config: &MachineConfig, node_ip: IpAddr) -> Vec<IpNet> {
+    for interface in &config.network().interfaces {
+        if interface.addresses.iter().any(|net| net.addr() == node_ip) {
+            return interface.addresses.iter().map(IpNet::trunc).collect();
+        }
+    }
+    let prefix_len = if node_ip.is_ipv4() { 24 } else { 64 };
+    let placeholder = IpNet::new(node_ip, prefix_len);
+    placeholder.iter().map(IpNet::trunc).collect()
 }
 
 /// Formats the Kubernetes objects as one YAML manifest, in the order in which they are applied.
