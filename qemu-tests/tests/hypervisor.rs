@@ -72,6 +72,7 @@ fn hypervisor_can_freeze_and_shut_down_a_guest_but_not_run_commands() -> anyhow:
     machine.sh("! systemctl is-active machined-thaw", 30)?;
     let write = "systemctl start opt-cni-bin.mount && for folder in /home /mnt /opt /srv /opt/cni/bin; do echo data >$folder/kept; done";
     machine.sh(write, 30)?;
+    machine.sh("echo data >/opt/cni/bin/bridge && rm /opt/cni/bin/vlan", 30)?;
     hypervisor.shut_down()?;
     machine.console("reboot: Power down", 120)?;
     machine.wait_for_exit(30)?;
@@ -80,9 +81,10 @@ fn hypervisor_can_freeze_and_shut_down_a_guest_but_not_run_commands() -> anyhow:
     let listens =
         "until journalctl -b -u systemd-logind | grep 'Watching system buttons'; do sleep 1; done";
     machine.sh(listens, 120)?;
-    // Pods' host paths survive a reboot, and the CNI plugins are those of the running image.
+    // Pods' host paths and added CNI plugins survive a reboot, and the image's plugins are restored.
     let kept = "systemctl start opt-cni-bin.mount && cat /home/kept /mnt/kept /opt/kept /srv/kept && \
-                test ! -e /opt/cni/bin/kept && test -x /opt/cni/bin/bridge";
+                grep data /opt/cni/bin/kept && test -x /opt/cni/bin/vlan && \
+                CNI_COMMAND=VERSION /opt/cni/bin/bridge </dev/null";
     machine.sh(kept, 30)?;
     Hypervisor::connect(&test_dir, &spec)?.press_button()?;
     machine.console("reboot: Power down", 120)?;
