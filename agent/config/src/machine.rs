@@ -65,6 +65,7 @@ pub struct MachineConfig {
     pub(crate) extra_manifests: Vec<String>,
     pub(crate) component_source: ComponentImageSource,
     pub(crate) allow_scheduling_on_control_planes: bool,
+    pub(crate) exclude_control_planes_from_load_balancers: Option<bool>,
 }
 
 impl MachineConfig {
@@ -419,5 +420,12 @@ impl MachineConfig {
     #[must_use]
     pub fn allow_scheduling_on_control_planes(&self) -> bool {
         self.allow_scheduling_on_control_planes
+    }
+
+    /// Whether control planes have the label that makes external load balancers skip them.
+    #[must_use]
+    pub fn exclude_control_planes_from_load_balancers(&self) -> bool {
+        self.exclude_control_planes_from_load_balancers
+            .unwrap_or(true)
     }
 }

@@ -2,6 +2,7 @@
 //! to be rejected.
 
 mod host;
+mod load_balancer;
 mod network;
 mod ranges;
 #[cfg(test)]
@@ -41,6 +42,7 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
         unsupported_kubernetes_version(config),
         deprecated_ipvs_mode(config),
         weak_backup_encryption(config),
+        load_balancer::metallb_skips_control_planes(config),
         ranges::small_pod_subnet_warning(config),
     ];
     count

@@ -13,7 +13,7 @@ pub(super) fn field_path(keys: &[&str]) -> DocumentPath {
 }
 
 /// The order of fields in the generated config.
-const FIELD_ORDER: [&[&str]; 23] = [
+const FIELD_ORDER: [&[&str]; 24] = [
     &["machine", "role"],
     &["machine", "hostname"],
     &["machine", "install"],
@@ -37,6 +37,7 @@ const FIELD_ORDER: [&[&str]; 23] = [
     &["cluster", "proxy"],
     &["cluster", "image"],
     &["cluster", "allowSchedulingOnControlPlanes"],
+    &["cluster", "excludeControlPlanesFromLoadBalancers"],
 ];
 
 /// What to do with a draft entry that fails config validation.

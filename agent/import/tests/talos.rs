@@ -194,9 +194,9 @@ fn settings_deleted_by_a_patch_are_not_imported() {
         "labels: {node.kubernetes.io/exclude-from-external-load-balancers: {$patch: delete}}";
     assert_imports(
         &[&control_plane_with(&document("KubeNodeConfig", label))],
-        &[],
+        &["excludeControlPlanesFromLoadBalancers: false"],
         &["allowScheduling", "exclude-from"],
-        &["control planes always have this label"],
+        &[],
     );
     // The patch deletes an existing document, whether that is in the same file or in an earlier
     // file.

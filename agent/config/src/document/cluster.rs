@@ -77,9 +77,13 @@ pub(crate) struct ClusterSection {
     /// `registry.example/k8s` pulls `kube-apiserver:<version>` and the other images from there.
     #[serde(default = "embedded")]
     pub(crate) image: String,
-    /// Whether pods may be scheduled on control plane machines.
+    /// Whether pods may be scheduled on control plane machines. To let them also receive the traffic of LoadBalancer Services,
+    /// set `excludeControlPlanesFromLoadBalancers` to `false`.
     #[serde(default)]
     pub(crate) allow_scheduling_on_control_planes: bool,
+    /// Whether control planes have the label `node.kubernetes.io/exclude-from-external-load-balancers`, which makes MetalLB and cloud
+    /// load balancers skip them. Defaults to `true`, as in kubeadm. `false` removes the label, unless `machine.kubelet.nodeLabels` sets it.
+    pub(crate) exclude_control_planes_from_load_balancers: Option<bool>,
 }
 
 /// A virtual IP that fails over between control planes, using VRRP. The control planes must be on the same layer 2 network. A plain string

@@ -43,6 +43,7 @@ pub(super) struct ValidatedCluster {
     pub(super) extra_manifests: Vec<String>,
     pub(super) component_source: Option<ComponentImageSource>,
     pub(super) allow_scheduling_on_control_planes: bool,
+    pub(super) exclude_control_planes_from_load_balancers: Option<bool>,
 }
 
 pub(super) fn validate(
@@ -161,6 +162,8 @@ pub(super) fn validate(
         extra_manifests: section.extra_manifests,
         component_source,
         allow_scheduling_on_control_planes: section.allow_scheduling_on_control_planes,
+        exclude_control_planes_from_load_balancers: section
+            .exclude_control_planes_from_load_balancers,
     }
 }
 

@@ -253,6 +253,8 @@ pub(crate) fn validate_machine_config(
         extra_manifests: cluster.extra_manifests,
         component_source: cluster.component_source?,
         allow_scheduling_on_control_planes: cluster.allow_scheduling_on_control_planes,
+        exclude_control_planes_from_load_balancers: cluster
+            .exclude_control_planes_from_load_balancers,
     })
 }
 

@@ -87,6 +87,7 @@ pub const ROWS: &[Row] = &[
             "cluster.controlPlanes",
             "cluster.revokedClients",
             "cluster.allowSchedulingOnControlPlanes",
+            "cluster.excludeControlPlanesFromLoadBalancers",
             "cluster.apiServer.certSANs",
             "cluster.apiServer.timeoutForControlPlane",
             "cluster.etcd.serverCertSANs",

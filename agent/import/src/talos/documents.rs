@@ -220,23 +220,28 @@ pub(super) fn import_deletions_of_defaults(
         let mut keys = keys.chain([""]);
         let (last, above) = (keys.next(), keys.next());
         match (last.unwrap_or_default(), above) {
-            ("", None) if kind == "KubeFlannelCNIConfig" => collected.flannel_deletion = Some(origin),
-            (CONTROL_PLANE_KEY, Some("taints" | "nodeTaints")) | ("taints", Some("")) if is_control_plane => {
+            ("", None) if kind == "KubeFlannelCNIConfig" => {
+                collected.flannel_deletion = Some(origin)
+            }
+            (CONTROL_PLANE_KEY, Some("taints" | "nodeTaints")) | ("taints", Some(""))
+                if is_control_plane =>
+            {
                 let path = field_path(&["cluster", "allowSchedulingOnControlPlanes"]);
                 state.draft.set(path, true, origin);
             }
-            (EXCLUDE_FROM_LB_LABEL, _) if is_control_plane => state.record_skipped(
-                &origin,
-                "control planes always have this label, so cloud load balancers and MetalLB exclude them",
-                "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
-            ),
+            (EXCLUDE_FROM_LB_LABEL, _) if is_control_plane => {
+                let path = field_path(&["cluster", "excludeControlPlanesFromLoadBalancers"]);
+                state.draft.set(path, false, origin);
+            }
             _ => {
                 let what = if path.segments().is_empty() {
-kind
-} else {
-path.to_string()
-};
-                let why = format!("the Talos patch deletes {what}, which the imported config does not contain");
+                    kind
+                } else {
+                    path.to_string()
+                };
+                let why = format!(
+                    "the Talos patch deletes {what}, which the imported config does not contain"
+                );
                 state.record_skipped(&origin, &why, "no action is needed");
             }
         }

@@ -59,8 +59,8 @@ pub(super) fn import_node_document(
     {
         state.record_note(
             &written.origin,
-            &format!("the Talos config lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes always get it, so cloud load balancers and MetalLB exclude them"),
-            "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
+            &format!("the Talos config lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes get it by default, so cloud load balancers and MetalLB exclude them"),
+            "to remove the label, set cluster.excludeControlPlanesFromLoadBalancers: false",
         );
     }
     machine::import_string_map(written.map(own), &labels, state);

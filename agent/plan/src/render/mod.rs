@@ -82,8 +82,9 @@ pub use leaves::{
 pub use machine_config::syntax::to_yaml;
 pub use network::network_files;
 pub use node_metadata::{
-    ConfigManagedKeys, DNS_NOT_READY_TAINT, MANAGED_KEYS_ANNOTATION, NodeMetadata, NodePatch,
-    REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION, desired_node_metadata,
+    ConfigManagedKeys, DNS_NOT_READY_TAINT, EXCLUDE_FROM_LB_LABEL, MANAGED_KEYS_ANNOTATION,
+    NodeMetadata, NodePatch, REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION,
+    desired_node_metadata,
 };
 pub use objects::{
     AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,

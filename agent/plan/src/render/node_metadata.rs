@@ -117,7 +117,8 @@ pub const WORKER_ROLE_ANNOTATION: &str = "machined/worker-role";
 /// The value of [`WORKER_ROLE_ANNOTATION`] that requests removal of the role label. It is not a
 /// valid label value, so it cannot be mistaken for one.
 pub const REMOVE_WORKER_ROLE_SENTINEL: &str = "-";
-const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// The label that makes MetalLB and cloud load balancers skip a node.
+pub const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Returns the node's labels, annotations and taints: those that kubeadm sets for this role and
 /// Kubernetes version, plus the user's and the extensions'.
@@ -130,7 +131,9 @@ pub fn desired_node_metadata(config: &MachineConfig, extensions: &ExtensionFacts
         if gates::MASTER_LABEL.applies_to(version) {
             labels.insert(LEGACY_MASTER_ROLE.to_owned(), String::new());
         }
-        if gates::EXCLUDE_FROM_LOAD_BALANCERS.applies_to(version) {
+        if gates::EXCLUDE_FROM_LOAD_BALANCERS.applies_to(version)
+            && config.exclude_control_planes_from_load_balancers()
+        {
             labels.insert(EXCLUDE_FROM_LB_LABEL.to_owned(), String::new());
         }
     }

@@ -137,3 +137,4 @@ cluster:
     - "{apiVersion: v1, kind: Namespace, metadata: {name: other}}"
   image: registry.example:5000/k8s/mirror
   allowSchedulingOnControlPlanes: true
+  excludeControlPlanesFromLoadBalancers: false

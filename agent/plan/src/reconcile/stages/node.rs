@@ -79,7 +79,15 @@ pub(super) fn missing_extension_taint_action(name: &str, is_wanted: bool) -> Act
 /// Returns the changes to the Node's labels, annotations and taints: adds those in the config, and
 /// removes those that only an earlier config had.
 fn node_metadata_change(desired: &DesiredState, node: &ObservedNode) -> NodePatch {
-    let previous = ConfigManagedKeys::from_annotations(&node.annotations);
+    let mut previous = ConfigManagedKeys::from_annotations(&node.annotations);
+    // The annotation does not list this label, because control planes get it by default.
+    if desired.role.is_control_plane()
+        && !desired.config.exclude_control_planes_from_load_balancers()
+    {
+        previous
+            .labels
+            .push(render::EXCLUDE_FROM_LB_LABEL.to_owned());
+    }
     let diff = |wanted: &[(String, String)],
                 current: &BTreeMap<String, String>,
                 previous_keys: &[String]| {

@@ -181,6 +181,31 @@ fn control_plane_taint_follows_allow_scheduling_setting_and_user_taints_are_kept
 }
 
 #[test]
+fn load_balancer_exclusion_label_is_removed_only_on_request() {
+    let label = crate::render::EXCLUDE_FROM_LB_LABEL;
+    let included = "  excludeControlPlanesFromLoadBalancers: false\n";
+    let own_label = format!("  kubelet: {{nodeLabels: {{{label}: ''}}}}\n");
+    let mut observed = fresh(&desired());
+    observed.kube.node = Probe::Seen(ObservedNode::default());
+    for (machine, cluster, expected) in [
+        ("", "  allowSchedulingOnControlPlanes: true\n", true),
+        ("", included, false),
+        ("", "", true),
+        (own_label.as_str(), included, true),
+    ] {
+        let document = DOCUMENT
+            .replacen("machine:\n", &format!("machine:\n{machine}"), 1)
+            .replacen("cluster:\n", &format!("cluster:\n{cluster}"), 1);
+        let desired = desired_of(&document);
+        let change = super::node_metadata_change(&desired, observed.kube.node.seen().unwrap());
+        let name = desired.hostname.clone();
+        execute(&desired, &mut observed, &Action::MarkNode { name, change });
+        let labels = &observed.kube.node.seen().unwrap().labels;
+        assert_eq!(labels.contains_key(label), expected, "{machine}{cluster}");
+    }
+}
+
+#[test]
 fn a_worker_does_not_try_to_change_its_taints() {
     let document = include_str!("../../../../../config/tests/documents/frozen/v1/worker.yaml");
     let bundle = machine_config::parse_and_validate(document.as_bytes()).unwrap();
