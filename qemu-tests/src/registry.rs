@@ -1,5 +1,6 @@
 //! A container registry on the host's loopback interface, filled with images that a script builds.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -55,10 +56,21 @@ impl Registry {
     /// Starts a registry and runs a script to fill it. The script gets the registry's URL as its
     /// last argument.
     pub(crate) fn filled_by(home: &Path, script: &str, words: &[&str]) -> anyhow::Result<Self> {
-        let port = crate::vm::free_port()?;
+        let address = (Ipv4Addr::LOCALHOST, crate::vm::free_port()?);
+        Self::filled_at(address.into(), home, script, words)
+    }
+
+    /// Like [`Self::filled_by`], on an address that includes the loopback interface.
+    pub(crate) fn filled_at(
+        address: SocketAddr,
+        home: &Path,
+        script: &str,
+        words: &[&str],
+    ) -> anyhow::Result<Self> {
+        let port = address.port();
         std::fs::create_dir_all(home.join("registry"))?;
         let mut registry = Self {
-            child: serve(home, port, "")?,
+            child: serve(home, address, "")?,
             port,
             images: Vec::new(),
         };
@@ -98,7 +110,7 @@ impl Registry {
             ", tls: {{certificate: {certificate}, key: {key}}}}}\n\
              auth: {{htpasswd: {{realm: company, path: {users}}}"
         );
-        self.child = serve(home, self.port, &extra_config)?;
+        self.child = serve(home, (Ipv4Addr::LOCALHOST, self.port).into(), &extra_config)?;
         self.wait_until_listening()
     }
 
@@ -123,13 +135,13 @@ impl Registry {
 /// The htpasswd entry for a private registry. The password is `example-password`.
 const HTPASSWD: &str = "puller:$2b$05$abcdefghijklmnopqrstuutctEcn9jLJdOiC0zNE0sKf5GrTF.I0C\n";
 
-fn serve(home: &Path, port: u16, extra_config: &str) -> anyhow::Result<Child> {
+fn serve(home: &Path, address: SocketAddr, extra_config: &str) -> anyhow::Result<Child> {
     let (config, store) = (home.join("registry.yml"), home.join("registry"));
     put(
         &config,
         &format!(
             "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\n\
-             http: {{addr: \"127.0.0.1:{port}\"{extra_config}}}\n",
+             http: {{addr: \"{address}\"{extra_config}}}\n",
             store.display()
         ),
     )?;

@@ -5,6 +5,7 @@
 
 mod cache;
 mod cluster;
+mod routed;
 mod stage;
 
 use std::path::Path;
@@ -16,6 +17,7 @@ use serde_json::json;
 
 use self::cache::Cache;
 pub(crate) use self::cache::Key;
+pub use self::routed::RoutedStage;
 pub use self::stage::Stage;
 use crate::qmp::Channel;
 use crate::vm::Resume;
@@ -108,6 +110,7 @@ fn with_spec(key: Key, spec: &Spec) -> anyhow::Result<Key> {
         credentials,
         append,
         lan: None,
+        tap: None,
         extra_disk: None,
         cdrom: None,
         data_disk: None,

@@ -130,6 +130,9 @@ pub struct Spec {
     pub append: String,
     /// Adds a second NIC on a network that is shared only by machines with the same [`Lan`].
     pub lan: Option<Lan>,
+    /// Connects the first NIC to this tap device instead of QEMU's user network. The NIC has the
+    /// address [`Spec::mac`], and no ports are forwarded.
+    pub tap: Option<String>,
     /// An additional read-only disk, at `/dev/disk/by-id/virtio-extra`.
     pub extra_disk: Option<PathBuf>,
     /// An ISO in a CD drive.
@@ -200,7 +203,7 @@ impl Spec {
         test_dir.path().join(format!("{}.{extension}", self.name))
     }
 
-    /// Returns the MAC address of the second NIC.
+    /// Returns the MAC address of the NIC on the [`Lan`] or the tap device.
     pub fn mac(&self) -> String {
         let sum = self
             .name
@@ -361,7 +364,13 @@ impl Machine {
         {
             forward += &format!(",bootfile={REGISTRY}/medium.efi");
         }
-        command.args(["-netdev", &forward]);
+        if let Some(tap) = &spec.tap {
+            let netdev = format!("tap,id=net,ifname={tap},script=no,downscript=no");
+            let mac = format!("virtio-net-device.mac={}", spec.mac());
+            command.args(["-netdev", &netdev, "-global", &mac]);
+        } else {
+            command.args(["-netdev", &forward]);
+        }
         if let Some(Lan { port, standby }) = spec.lan {
             let lan = format!("socket,id=lan,mcast=239.255.80.79:{port},localaddr=127.0.0.1");
             let standby = if standby { "on" } else { "off" };

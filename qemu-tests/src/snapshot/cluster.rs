@@ -15,7 +15,7 @@ use super::{copy_directory, quoted, start_saving_memory, wait_for_migration};
 use crate::qmp::Channel;
 use crate::{Deadline, LocalCluster, binary, other_machinectl, put};
 
-const HOME: &str = "home";
+pub(super) const HOME: &str = "home";
 
 /// Takes QEMU's place at the front of `PATH`, so that `machinectl cluster start` starts paused
 /// machines that wait for their saved memory.
@@ -27,7 +27,16 @@ exec qemu-system-x86_64 "$@" -S -incoming defer
 /// Writes a snapshot of the running cluster into the empty directory `folder`, and powers the
 /// cluster off.
 pub(super) fn save(cluster: &LocalCluster<'_>, folder: &Path) -> anyhow::Result<()> {
-    let mut monitors = connect_to_monitors(cluster)?;
+    save_memory(connect_to_monitors(cluster)?, folder)?;
+    cluster.machinectl(&["cluster", "stop", cluster.name()])?;
+    copy_directory(cluster.home, &folder.join(HOME))
+}
+
+/// Pauses all named machines, and then writes the memory of each into `folder`.
+pub(super) fn save_memory(
+    mut monitors: Vec<(String, Channel)>,
+    folder: &Path,
+) -> anyhow::Result<()> {
     for (_, monitor) in &mut monitors {
         monitor.execute("stop", &json!({}))?;
     }
@@ -44,15 +53,21 @@ pub(super) fn save(cluster: &LocalCluster<'_>, folder: &Path) -> anyhow::Result<
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    cluster.machinectl(&["cluster", "stop", cluster.name()])?;
-    copy_directory(cluster.home, &folder.join(HOME))
+    Ok(())
 }
 
 /// Starts the cluster that [`save`] wrote into `folder`. The cluster must not exist yet.
 pub(super) fn load(cluster: &LocalCluster<'_>, folder: &Path) -> anyhow::Result<()> {
     copy_directory(&folder.join(HOME), cluster.home)?;
     start_paused(cluster)?;
-    let mut monitors = connect_to_monitors(cluster)?;
+    load_memory(connect_to_monitors(cluster)?, folder)
+}
+
+/// Loads the files of [`save_memory`] into machines that wait for their memory, and resumes them.
+pub(super) fn load_memory(
+    mut monitors: Vec<(String, Channel)>,
+    folder: &Path,
+) -> anyhow::Result<()> {
     for (machine, monitor) in &mut monitors {
         let uri = format!("exec:zstd -dc {}", quoted(&memory_file(folder, machine)));
         monitor.execute("migrate-incoming", &json!({ "uri": uri }))?;

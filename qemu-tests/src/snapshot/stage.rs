@@ -62,7 +62,7 @@ impl Stage {
             restore(&cluster, &snapshot.path())?;
         }
         (self.steps)(&cluster)
-            .inspect_err(|_| save_support_bundle(&cluster))
+            .inspect_err(|_| save_support_bundle(cluster.home))
             .with_context(|| format!("stage {} failed", self.name))?;
         finish(&cluster)?;
         drop(cluster);
@@ -80,9 +80,9 @@ impl Stage {
 }
 
 /// Saves the machines' events and logs in the test's directory, before the machines are destroyed.
-fn save_support_bundle(cluster: &LocalCluster<'_>) {
-    let file = cluster.home.join("support.tar.gz").display().to_string();
-    match machinectl(cluster.home, &["support", "--file", &file], SUPPORT_SECONDS) {
+pub(super) fn save_support_bundle(home: &Path) {
+    let file = home.join("support.tar.gz").display().to_string();
+    match machinectl(home, &["support", "--file", &file], SUPPORT_SECONDS) {
         Ok(_) => eprintln!("the machines' events and logs are in {file}"),
         Err(error) => eprintln!("the support bundle is missing or incomplete: {error:#}"),
     }
