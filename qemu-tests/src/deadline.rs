@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
+
 /// How long the calibration took on the reference host with two idle cores. The timeouts in the
 /// tests are based on that host.
 const REFERENCE: Duration = Duration::from_millis(120);
@@ -54,7 +56,7 @@ impl Deadline {
 
     /// Like [`Self::new`], but without logging. Use it for one of many waits whose overall progress
     /// is reported elsewhere.
-    pub(crate) fn quiet(seconds: u64, what: impl Into<String>) -> Self {
+    pub fn quiet(seconds: u64, what: impl Into<String>) -> Self {
         let scaled = Duration::from_secs(seconds).mul_f64(slowdown_factor());
         Self {
             end: Instant::now() + scaled,
@@ -74,5 +76,27 @@ impl Deadline {
             self.seconds
         );
         Ok(left)
+    }
+}
+
+/// The pause between polls. Each poll needs a TLS handshake, which is expensive on an emulated
+/// machine.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Polls until the condition holds. Errors are retried too, because a machine may not be reachable
+/// yet.
+pub fn until(
+    seconds: u64,
+    description: &str,
+    mut condition: impl FnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let deadline = Deadline::new(seconds, description);
+    loop {
+        let result = condition();
+        if matches!(result, Ok(true)) {
+            return Ok(());
+        }
+        deadline.left().with_context(|| format!("{result:?}"))?;
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

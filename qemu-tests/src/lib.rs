@@ -33,7 +33,7 @@ pub use command::{
     CleanupCommand, CommandOutput, apply, binary, gen_config, gen_config_to_boot, gen_enrolment,
     kubectl, machinectl, machinectl_fails, other_machinectl, run, run_quietly,
 };
-pub use deadline::{Deadline, slowdown_factor};
+pub use deadline::{Deadline, slowdown_factor, until};
 pub use emulation::emulated;
 pub use hypervisor::Hypervisor;
 pub use local::LocalCluster;

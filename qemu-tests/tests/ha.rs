@@ -5,36 +5,13 @@
 //! hours on two CPUs.
 
 use std::ops::Deref;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use qemu_tests::{ApiRequests, Deadline, Image, LocalCluster, Stage, apply, release};
+use qemu_tests::{ApiRequests, Image, LocalCluster, Stage, apply, release, until};
 
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// The IP address of cp2.
 const CP2_ADDRESS: &str = "198.51.100.12";
-
-/// The pause between polls. Each poll needs a TLS handshake, which is expensive on an emulated
-/// machine.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Polls until the condition holds. Errors are retried too, because a machine may not be reachable
-/// yet.
-fn until(
-    seconds: u64,
-    description: &str,
-    mut condition: impl FnMut() -> anyhow::Result<bool>,
-) -> anyhow::Result<()> {
-    let deadline = Deadline::new(seconds, description);
-    loop {
-        let result = condition();
-        if matches!(result, Ok(true)) {
-            return Ok(());
-        }
-        deadline.left().with_context(|| format!("{result:?}"))?;
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
 
 static CREATED: Stage = Stage {
     name: "ha-create",
