@@ -76,7 +76,7 @@ unit: nextest
 
 # Tests the agent's adapters against real programs: systemd, etcd, kube-apiserver and kubectl.
 [group('parts of check')]
-adapters: nextest prometheus secrets-tools
+adapters: nextest prometheus secrets-tools helm
     image/programs.sh cargo nextest run {{ without_e2e }} --profile adapters
 
 # Tests real agents and control planes in network namespaces. Needs root.
@@ -215,7 +215,7 @@ e2e-namespaces filter="": (run-suite "namespaces" filter)
 
 # CA and key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | several hours
 [private]
-e2e-namespaces-long filter="": secrets-tools (conformance-suite-for filter) (run-suite "namespaces-long" filter)
+e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
 # first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 30 min
 [private]
@@ -382,6 +382,10 @@ addons-for $FILTER:
 [private]
 secrets-tools:
     @.ci/tool sops age >/dev/null
+
+[private]
+helm:
+    @.ci/tool helm >/dev/null
 
 [private]
 prometheus:

@@ -66,6 +66,7 @@ nav:
           - operations/encryption.md
           - operations/endpoint.md
           - operations/addons.md
+          - operations/charts.md
           - operations/extensions.md
           - operations/build-extension.md
       - Upgrade:

@@ -94,6 +94,13 @@ impl Repository {
         )
     }
 
+    /// Runs `helm` with space-separated arguments on the operator's network.
+    pub fn run_helm(&self, args: &str, kubeconfig: &Path) -> anyhow::Result<()> {
+        let prefix = self.prefix.join(" ");
+        let script = format!(r#"timeout 300 {prefix} helm --kubeconfig "$0" {args}"#);
+        self.shell(&script, &kubeconfig.display().to_string())
+    }
+
     fn shell(&self, script: &str, argument: &str) -> anyhow::Result<()> {
         let output = self
             .command("sh")

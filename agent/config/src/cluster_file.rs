@@ -5,6 +5,7 @@
 //! module does no I/O.
 
 mod changes;
+mod charts;
 mod extract;
 mod fields;
 mod file_names;
@@ -24,6 +25,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub use changes::{FieldChange, field_changes, stored_kubernetes_version};
+pub use charts::{CHART_RECORD_PREFIX, ChartEntry, ChartSource, ChartState, ChartValues};
 pub use extract::{ClusterOutline, OutlineMachine};
 pub use includes::{IncludeReader, IncludedFile, split_field_path};
 pub use render::RenderedConfig;
@@ -46,6 +48,8 @@ pub struct ClusterDefinition {
     /// The extension files, or directories that have them.
     pub extension_files: Vec<PathBuf>,
     pub rollout: Vec<RolloutOption>,
+    /// The Helm charts, in the file's order.
+    pub charts: Vec<ChartEntry>,
     /// The machines, in the file's order.
     pub machines: Vec<MachineEntry>,
     name_place: crate::yaml::SourcePosition,

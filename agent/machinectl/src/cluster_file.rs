@@ -2,6 +2,7 @@
 //! that can be checked without a machine.
 
 pub mod addresses;
+mod charts;
 mod checks;
 mod configs;
 mod disk_reader;
@@ -27,6 +28,7 @@ use crate::failure::Failure;
 use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
 use crate::target::{ContextNode, Target};
+pub(crate) use charts::hook_warnings;
 use checks::ClusterChecks;
 pub use checks::{MOVE_ENDPOINT_HINT, removed_machine_at};
 pub use configs::{ConfigSummary, MachineConfigs};
@@ -170,6 +172,7 @@ impl ClusterFile {
                 definition: Arc::clone(&definition),
                 cluster_id: cluster_id.clone(),
                 summaries,
+                chart_manifests: Vec::new(),
             },
             definition,
             secrets,

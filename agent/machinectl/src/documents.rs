@@ -91,8 +91,11 @@ pub fn read_configs_or_clusters(
     for found in parse_files(paths, secrets, Some(keys))? {
         match found {
             Ok(ParsedFile::Machine(document)) => documents.push(*document),
-            Ok(ParsedFile::Cluster(cluster)) => {
+            Ok(ParsedFile::Cluster(mut cluster)) => {
                 check(&cluster)?;
+                cluster
+                    .render_new_charts()
+                    .map_err(|invalid| invalid.failure)?;
                 for (_, config) in cluster.present_configs() {
                     documents.push(cluster.document(config)?);
                 }

@@ -8,6 +8,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod args;
+mod charts;
 pub mod client;
 pub mod cluster_file;
 mod commands;

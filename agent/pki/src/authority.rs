@@ -182,6 +182,22 @@ impl CertificateAuthority {
         })
     }
 
+    /// Issues a leaf certificate for an existing private key.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`CertificateAuthority::issue`], and if the key is malformed.
+    pub fn issue_for_key(
+        &self,
+        key_pem: &Secret,
+        request: &LeafCertificateSpec,
+        now: SystemTime,
+    ) -> Result<String, PkiError> {
+        let pair = key::from_pem(key_pem)?;
+        let validity = self.issued_validity(&request.common_name, request.lifetime, now)?;
+        self.sign_leaf_certificate(request, validity, &*pair, is_rsa(pair.algorithm()))
+    }
+
     /// Issues a certificate for the public key in a certificate signing request. All other fields
     /// come from `request`; the names and usages in the CSR are ignored.
     ///

@@ -94,7 +94,8 @@ fn is_within(path: &str, ancestor: &str) -> bool {
 
 fn flatten_config(stream: &str) -> BTreeMap<String, Value> {
     let mut fields = BTreeMap::new();
-    let config = machine_config_as_json(stream).unwrap_or_default();
+    let mut config = machine_config_as_json(stream).unwrap_or_default();
+    super::charts::remove_manifests(&mut config);
     flatten(config, &DocumentPath::root(), &mut fields);
     fields
 }

@@ -14,8 +14,8 @@ use crate::yaml::{SourcePosition, YamlNode, YamlValue};
 pub(super) const EXTENSION_PREFIX: &str = "x-";
 
 #[rustfmt::skip]
-pub(super) const TOP_LEVEL_FIELDS: [&str; 12] = [
-    "apiVersion", "kind", "name", "secrets", "release", "extensionFiles", "rollout", "config", "manifests", "files", "groups", "machines",
+pub(super) const TOP_LEVEL_FIELDS: [&str; 13] = [
+    "apiVersion", "kind", "name", "secrets", "release", "extensionFiles", "rollout", "config", "manifests", "charts", "files", "groups", "machines",
 ];
 pub(super) const MACHINE_FIELDS: [&str; 6] =
     ["role", "address", "nodeIP", "groups", "config", "state"];

@@ -166,7 +166,7 @@ impl<'a> PatchCollector<'a> {
     }
 
     /// Merging would silently let the last of two equal keys win.
-    fn report_duplicate_keys(&mut self, node: &YamlNode, path: &DocumentPath) {
+    pub(super) fn report_duplicate_keys(&mut self, node: &YamlNode, path: &DocumentPath) {
         if matches!(node.body, YamlValue::Map(_)) {
             for (name, _, value) in self.fields.entries(Some(node), path) {
                 self.report_duplicate_keys(value, &path.key(name));
@@ -238,7 +238,7 @@ impl<'a> PatchCollector<'a> {
         indexes
     }
 
-    fn read(
+    pub(super) fn read(
         &mut self,
         file: &Path,
         place: SourcePosition,

@@ -67,6 +67,7 @@ impl ClusterDefinition {
         let extension_files = fields.texts(root.get("extensionFiles"), &top.key("extensionFiles"));
         let release = parse_release(&mut collector, root.get("release"));
         let shared = collect_shared_patches(&mut collector, root);
+        let charts = super::charts::parse_charts(&mut collector, root);
         let machines = parse_machines(&mut collector, root, &shared);
         let unused_groups = groups::find_unused(&mut collector.fields, root, shared.groups);
         if !collector.fields.problems.is_empty() {
@@ -80,6 +81,7 @@ impl ClusterDefinition {
                 .map(|(name, _)| collector.resolve(name))
                 .collect(),
             rollout,
+            charts,
             machines,
             name_place: name.map_or(root.place, |(_, place)| place),
             patches: collector.patches,
@@ -338,7 +340,7 @@ fn parse_machine(
 }
 
 /// Returns the choice whose name is `text`, and reports any other text.
-fn choose<T: Copy>(
+pub(super) fn choose<T: Copy>(
     fields: &mut FieldReader,
     (text, place): (&str, SourcePosition),
     path: &DocumentPath,

@@ -46,7 +46,7 @@ impl ClusterDefinition {
         let mut problems = Vec::<ClusterFileProblem>::new();
         let mut seen = BTreeSet::new();
         for machine in self.present_machines() {
-            match self.render_with(&shared, machine, cluster_id, None) {
+            match self.render_with(&shared, machine, cluster_id, None, &[]) {
                 Ok(config) => visit(machine, config),
                 Err(found) => problems.extend(found.into_iter().filter(|problem| {
                     let at_machine = (&problem.file, problem.error.line)
@@ -70,7 +70,7 @@ impl ClusterDefinition {
         }
     }
 
-    /// Renders one machine's config.
+    /// Renders one machine's config, without the charts.
     ///
     /// # Errors
     ///
@@ -80,7 +80,7 @@ impl ClusterDefinition {
         machine: &MachineEntry,
         cluster_id: &str,
     ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
-        self.render_with(&self.generation_input(), machine, cluster_id, None)
+        self.render_with(&self.generation_input(), machine, cluster_id, None, &[])
     }
 
     /// Returns the warnings that belong to no machine's config, such as unused groups.
@@ -91,18 +91,26 @@ impl ClusterDefinition {
         warnings
     }
 
-    /// Renders one machine's config with another `cluster.kubernetesVersion` than the file's.
+    /// Renders one machine's config with the manifests of the rendered charts. `version` overrides
+    /// the file's `cluster.kubernetesVersion`.
     ///
     /// # Errors
     ///
-    /// Fails if the config is not valid for that version.
-    pub fn render_with_kubernetes_version(
+    /// Fails if the config is not valid with these changes.
+    pub fn render_with_charts(
         &self,
         machine: &MachineEntry,
         cluster_id: &str,
-        version: &str,
+        version: Option<&str>,
+        charts: &[machine_pki::Secret],
     ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
-        self.render_with(&self.generation_input(), machine, cluster_id, Some(version))
+        self.render_with(
+            &self.generation_input(),
+            machine,
+            cluster_id,
+            version,
+            charts,
+        )
     }
 
     /// Returns the machines that are neither removed nor gone.
@@ -111,10 +119,14 @@ impl ClusterDefinition {
         machines.filter(|machine| machine.state == MachineState::Present)
     }
 
-    /// Whether any patch, manifest or field value comes from an encrypted file.
+    /// Whether any patch, manifest, chart value or field value comes from an encrypted file.
     #[must_use]
     pub fn has_encrypted_includes(&self) -> bool {
         self.patches.iter().any(|patch| patch.encrypted)
+            || self
+                .charts
+                .iter()
+                .any(|chart| chart.values.unencrypted.is_some())
     }
 
     /// Removes the values of encrypted files from a message.
@@ -143,6 +155,7 @@ impl ClusterDefinition {
         machine: &MachineEntry,
         cluster_id: &str,
         kubernetes_version: Option<&str>,
+        charts: &[machine_pki::Secret],
     ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
         let all: Vec<_> = machine
             .patches
@@ -151,12 +164,24 @@ impl ClusterDefinition {
             .collect();
         let mut needed = all.clone();
         needed.retain(|patch| machine.role.is_control_plane() || !patch.is_control_plane_file);
-        match self.merge(shared, machine, &needed, cluster_id, kubernetes_version) {
+        match self.merge(
+            shared,
+            machine,
+            &needed,
+            cluster_id,
+            kubernetes_version,
+            charts,
+        ) {
             // A machine refuses a flag that names a missing file, even for a component that the
             // machine does not run.
-            Err(_) if needed.len() < all.len() => {
-                self.merge(shared, machine, &all, cluster_id, kubernetes_version)
-            }
+            Err(_) if needed.len() < all.len() => self.merge(
+                shared,
+                machine,
+                &all,
+                cluster_id,
+                kubernetes_version,
+                charts,
+            ),
             result => result,
         }
     }
@@ -168,6 +193,7 @@ impl ClusterDefinition {
         patches: &[&super::Patch],
         cluster_id: &str,
         kubernetes_version: Option<&str>,
+        charts: &[machine_pki::Secret],
     ) -> Result<RenderedConfig, Vec<ClusterFileProblem>> {
         let mut document = generated_fields(shared, &machine.name, machine.role, cluster_id);
         if let Some(ip) = machine
@@ -189,6 +215,9 @@ impl ClusterDefinition {
             apply_merge_patch(&mut document, text_patch(&keys, version));
         }
         default_endpoint_to_virtual_ip(&mut document);
+        if machine.role.is_control_plane() && !charts.is_empty() {
+            super::charts::prepend_manifests(&mut document, charts);
+        }
 
         let text = write(&document) + &hidden_fields_comment(&hidden);
         let config = crate::parse_and_validate(text.as_bytes())

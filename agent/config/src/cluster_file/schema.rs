@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::charts::{CHART_STATES, ChartState};
 use super::fields::{EXTENSION_PREFIX, ROLLOUT_FIELDS};
 use super::parse::{ROLES, STATES};
 use super::{CLUSTER_KIND, MachineState};
@@ -42,6 +43,7 @@ pub fn cluster_file_json_schema() -> Value {
             "rollout": rollout_schema(),
             "config": patches("The patches for all machines."),
             "manifests": texts("Files with Kubernetes objects that the control planes apply."),
+            "charts": charts_schema(),
             "files": {
                 "description": "Config fields whose value is a file's content, such as cluster.apiServer.auditPolicy.",
                 "type": ["object", "null"],
@@ -78,6 +80,35 @@ fn machine_schema() -> Value {
                 "enum": STATES.map(MachineState::as_str),
             },
         },
+    })
+}
+
+fn charts_schema() -> Value {
+    let chart = json!({
+        "type": "object",
+        "required": ["chart"],
+        "additionalProperties": false,
+        "properties": {
+            "chart": text("A path that starts with . or /, an oci:// reference, or a chart's name in repository."),
+            "repository": text("The URL of a Helm repository."),
+            "version": text("The chart's exact version. Required unless the chart is local."),
+            "namespace": text("The release's namespace, which is created if it is missing. Defaults to default."),
+            "values": {
+                "description": "Helm values, the name of a values file, or a list of these. Files may be encrypted.",
+                "type": ["object", "string", "array", "null"],
+                "items": { "type": ["object", "string"] },
+            },
+            "apiVersions": texts("Additions to .Capabilities.APIVersions, such as monitoring.coreos.com/v1."),
+            "state": {
+                "description": "released leaves the objects to another tool. removed deletes the objects.",
+                "enum": CHART_STATES.map(ChartState::as_str),
+            },
+        },
+    });
+    json!({
+        "description": "The Helm charts that the control planes apply, by release name.",
+        "type": ["object", "null"],
+        "additionalProperties": chart,
     })
 }
 

@@ -387,6 +387,10 @@ fn schema_has_the_fields_that_the_parser_accepts() {
     let schema = cluster_file_json_schema();
     for (pointer, fields) in [
         ("/properties", &TOP_LEVEL_FIELDS[..]),
+        (
+            "/properties/charts/additionalProperties/properties",
+            &super::charts::CHART_FIELDS,
+        ),
         ("/properties/release/properties", &RELEASE_FIELDS),
         ("/$defs/ClusterMachine/properties", &MACHINE_FIELDS),
     ] {

@@ -53,6 +53,19 @@ pub fn removed_apis(minor: u16) -> Vec<RemovedApi> {
         .collect()
 }
 
+/// Returns `GROUP/VERSION/KIND` for each stable API of Kubernetes 1.`minor` outside the core group.
+#[must_use]
+pub fn stable_api_kinds(minor: u16) -> Vec<String> {
+    let kind = |line: &str| {
+        let mut words = line.split(' ');
+        let (api_version, kind) = (words.next()?, words.nth(1)?);
+        let is_stable = !api_version.contains("alpha") && !api_version.contains("beta");
+        (is_stable && words.any(|word| word.parse() == Ok(minor)))
+            .then(|| format!("{api_version}/{kind}"))
+    };
+    API_TABLE.lines().filter_map(kind).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

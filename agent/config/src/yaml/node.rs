@@ -159,6 +159,27 @@ impl YamlNode {
         }
     }
 
+    /// Converts the value as Helm reads YAML: scalars have their YAML 1.1 meaning, and the last of
+    /// two equal keys wins.
+    pub fn to_helm_json(&self) -> Value {
+        match &self.body {
+            _ if self.is_null() => Value::Null,
+            YamlValue::Scalar { text, plain } => scalar::parse_yaml11_scalar(text)
+                .filter(|_| *plain)
+                .unwrap_or_else(|| text.as_str().into()),
+            YamlValue::List(entries) => entries.iter().map(Self::to_helm_json).collect(),
+            YamlValue::Map(entries) => Value::Object(
+                entries
+                    .iter()
+                    .map(|(key, value)| {
+                        (key.text.clone().unwrap_or_default(), value.to_helm_json())
+                    })
+                    .collect(),
+            ),
+            YamlValue::Unsupported => Value::Null,
+        }
+    }
+
     /// Returns the scalar's text, or `None` if this is not a scalar.
     pub fn text(&self) -> Option<&str> {
         match &self.body {

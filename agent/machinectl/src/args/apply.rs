@@ -57,6 +57,12 @@ pub struct ClusterPlanArgs {
     /// Apply configs that accept revoked client certificates again.
     #[arg(long)]
     pub drop_revocations: bool,
+    /// Renew the certificates that this Helm chart has generated. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub renew_chart_certificates: Vec<String>,
+    /// Replace all passwords, keys and CAs that this Helm chart has generated. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub regenerate_chart_secrets: Vec<String>,
     /// Reboot the machines that have settings which need a reboot, one at a time.
     #[arg(long)]
     pub reboot: bool,

@@ -5,12 +5,15 @@ use std::sync::{Arc, OnceLock};
 
 use machine_config::cluster_file::{ClusterDefinition, RenderedConfig};
 use machine_config::{MachineConfig, NetworkAddon};
+use machine_pki::Secret;
 
 /// The validated configs of the machines that are present, by hostname.
 pub struct MachineConfigs {
     pub(super) definition: Arc<ClusterDefinition>,
     pub(super) cluster_id: String,
     pub(super) summaries: HashMap<String, ConfigSummary>,
+    /// Empty until a command renders the charts.
+    pub(crate) chart_manifests: Vec<Secret>,
 }
 
 /// The parts of a config that a survey needs for every machine.
@@ -50,7 +53,16 @@ impl MachineConfigs {
             .present_machines()
             .find(|one| one.name == name)?;
         // Rendering is deterministic, and has succeeded during validation.
-        self.definition.render(machine, &self.cluster_id).ok()
+        self.definition
+            .render_with_charts(machine, &self.cluster_id, None, &self.chart_manifests)
+            .ok()
+    }
+
+    pub(super) fn set_chart_manifests(&mut self, manifests: Vec<Secret>) {
+        self.chart_manifests = manifests;
+        for summary in self.summaries.values_mut() {
+            summary.rendered = OnceLock::new();
+        }
     }
 
     /// Returns `None` for a machine that is not present.

@@ -4,6 +4,7 @@
 //! `report` prints the plan, and `execute` carries out one phase of it. `apply` surveys again after
 //! every phase and stores nothing, so it can be interrupted and run again at any point.
 
+mod charts;
 mod compare;
 mod confirmation;
 mod converge;
@@ -47,9 +48,9 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Prints the differences between the cluster and its file, and changes nothing.
 pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(), Failure> {
-    let cluster = ManagedCluster::open(common, &args.plan)?;
-    let survey = survey::survey(&cluster).await;
-    let plan = plan::plan(&cluster.goal(&args.plan, true), &survey);
+    let mut cluster = ManagedCluster::open(common, &args.plan)?;
+    let goal = cluster.goal(&args.plan, true);
+    let (survey, plan) = Box::pin(cluster.survey_and_plan(&goal)).await?;
     let value = report::to_json(&cluster, &survey, &plan);
     output::print_result(args.plan.output.format, &value, || {
         report::to_text(&cluster, &survey, &plan)
@@ -75,6 +76,7 @@ struct ManagedCluster {
     /// The addresses from `-n NAME=ADDRESS`, at which machines are until their config has changed.
     old_addresses: HashMap<String, Target>,
     extensions: Delivery,
+    charts: charts::RenderedCharts,
     warnings: Vec<String>,
 }
 
@@ -143,6 +145,7 @@ impl ManagedCluster {
                 &mut warnings,
             ),
             extensions: extensions::open_files(&file)?,
+            charts: charts::RenderedCharts::new(&file, args)?,
             warnings,
             file,
         })
@@ -164,6 +167,13 @@ impl ManagedCluster {
             drop_revocations: args.drop_revocations,
             reboot: args.reboot,
             can_read_codes,
+            charts: self
+                .file
+                .definition
+                .charts
+                .iter()
+                .map(|entry| entry.name.clone())
+                .collect(),
             extension_files: (self.extensions.files.iter())
                 .map(|file| (file.build.name.clone(), file.build.level.clone()))
                 .collect(),

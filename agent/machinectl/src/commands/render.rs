@@ -89,8 +89,18 @@ fn print_merged_config(args: &RenderArgs, name: &str) -> Result<(), Failure> {
                 .with_next_step("pass only the cluster file, such as cluster.yaml"),
         );
     };
-    let cluster = ClusterFile::read(path, source.secrets.as_deref(), &source.keys())?;
+    let mut cluster = ClusterFile::read(path, source.secrets.as_deref(), &source.keys())?;
     check_encrypted_includes(args, &cluster)?;
+    if cluster.present_machine(name)?.0.role.is_control_plane()
+        && cluster.wanted_charts().next().is_some()
+    {
+        cluster
+            .render_new_charts()
+            .map_err(|invalid| invalid.failure)?;
+        crate::tell!(
+            "note: the charts have newly generated passwords and certificates; do not send this config to an existing cluster"
+        );
+    }
     let text = cluster.present_machine(name)?.1.text.expose();
     if args.show_secrets {
         return files::print_to_stdout(text);

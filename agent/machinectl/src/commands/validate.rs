@@ -28,6 +28,9 @@ pub(super) fn run(
             (Err(refusal), Some(keys)) if is_encrypted_file(&refusal.path) => {
                 read_encrypted_secrets(refusal, keys)
             }
+            (Ok(ParsedFile::Cluster(mut cluster)), _) => cluster
+                .check_charts()
+                .map(|()| ParsedFile::Cluster(cluster)),
             (found, _) => found,
         };
         let (line, value) = match found {

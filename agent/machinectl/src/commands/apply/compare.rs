@@ -39,7 +39,8 @@ impl ManagedCluster {
             return config.ok_or_else(|| Failure::failed(format!("{} has no config", entry.name)));
         };
         let (definition, id) = (&file.definition, &file.default_cluster_id);
-        let rendered = definition.render_with_kubernetes_version(entry, id, version);
+        let rendered =
+            definition.render_with_charts(entry, id, Some(version), &file.configs.chart_manifests);
         rendered.map_err(|problems| {
             let problems: Vec<_> = problems.into_iter().map(|one| (one.file, one.error)).collect();
             let problems = files::problems_to_failure(&file.path, &problems).message;
@@ -144,11 +145,14 @@ pub(super) async fn compare_config(
     if !config_differs && !secrets_change && unconfirmed.is_none() {
         return Ok(ConfigState::Current);
     }
-    let changes = if config_differs {
+    let mut changes = if config_differs {
         changed_fields(&stored.text, &config)?
     } else {
         Vec::new()
     };
+    if config_differs && entry.role.is_control_plane() {
+        changes.extend(cluster.chart_changes(&stored.text));
+    }
     let is_old_worker = response.comparison.is_none() && !entry.role.holds_ca_keys();
     if is_old_worker && changes.is_empty() && unconfirmed.is_none() {
         return Ok(ConfigState::CurrentExceptUnknownSecrets);

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::execute::Executor;
 use super::observed::Survey;
-use super::plan::{self, Action, BlockerKind, Goal, Phase, Plan, Step};
-use super::{ManagedCluster, confirmation, report, survey};
+use super::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
+use super::{ManagedCluster, confirmation, report};
 use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
 use crate::failure::{Failure, FailureKind};
 use crate::wait::ProgressPrinter;
@@ -36,7 +36,7 @@ pub(in crate::commands) async fn apply(
         counts: BTreeMap::new(),
         completed: Vec::new(),
     };
-    let (survey, plan) = run.survey_and_plan().await;
+    let (survey, plan) = run.survey_and_plan().await?;
     let (format, text) = (
         args.plan.output.format,
         report::to_text(&run.cluster, &survey, &plan),
@@ -82,7 +82,7 @@ impl Run<'_> {
         let reviewed = confirmed.is_some().then(|| survey.clone());
         // The prompt may have been open for a long time.
         if confirmed.is_some() && plan.has_changes() {
-            (survey, plan) = self.survey_and_plan().await;
+            (survey, plan) = self.survey_and_plan().await?;
             self.fail_if_blocked(&plan)?;
         }
         while let Some(phase) = plan.steps.first().map(|step| step.phase) {
@@ -110,7 +110,7 @@ impl Run<'_> {
             if phase == Phase::FinalWait {
                 break;
             }
-            (survey, plan) = self.survey_and_plan().await;
+            (survey, plan) = self.survey_and_plan().await?;
             self.fail_if_blocked(&plan)?;
         }
         self.print_summary(&survey, &plan);
@@ -118,12 +118,11 @@ impl Run<'_> {
     }
 
     /// Surveys the cluster until every machine responds or `--wait-for-machines` has passed.
-    async fn survey_and_plan(&mut self) -> (Survey, Plan) {
+    async fn survey_and_plan(&mut self) -> Result<(Survey, Plan), Failure> {
         let started = Instant::now();
         let mut progress = ProgressPrinter::new(&self.cluster.file.definition.name);
         loop {
-            let survey = survey::survey(&self.cluster).await;
-            let plan = plan::plan(&self.goal, &survey);
+            let (survey, plan) = Box::pin(self.cluster.survey_and_plan(&self.goal)).await?;
             // A machine that is restarting its API may also appear untrusted.
             let unreachable = survey.machines.iter().filter(|machine| {
                 machine.contact_error().is_some()
@@ -149,10 +148,10 @@ impl Run<'_> {
                 (None, _) => None,
             };
             match reason {
-                None => return (survey, plan),
+                None => return Ok((survey, plan)),
                 Some(_) if started.elapsed() >= self.args.wait_for_machines => {
                     self.unresponsive.extend(unreachable);
-                    return (survey, plan);
+                    return Ok((survey, plan));
                 }
                 Some(reason) => progress.print_if_changed("waiting", &reason),
             }

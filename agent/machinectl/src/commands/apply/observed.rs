@@ -8,6 +8,7 @@ use machine_plan::formats::os_version::OsVersion;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 use super::erased_disks::ErasedDisk;
+use crate::charts::record::SealedRecord;
 
 /// Everything that was observed about a cluster at one time.
 #[derive(Debug, Clone)]
@@ -95,6 +96,8 @@ pub(super) struct ConfiguredMachine {
     /// The ID of the reset that is in progress.
     pub(super) reset_operation: Option<String>,
     pub(super) config: ConfigState,
+    /// The Helm charts in the active config.
+    pub(super) charts: Vec<SealedRecord>,
     pub(super) extensions: MachineExtensions,
 }
 
@@ -146,6 +149,13 @@ pub(super) struct ConfigDifference {
 }
 
 impl Survey {
+    pub(super) fn chart_records(&self) -> impl Iterator<Item = &SealedRecord> {
+        self.machines
+            .iter()
+            .filter_map(SurveyedMachine::configured)
+            .flat_map(|machine| &machine.charts)
+    }
+
     pub(super) fn machine(&self, name: &str) -> Option<&SurveyedMachine> {
         self.machines.iter().find(|machine| machine.name == name)
     }

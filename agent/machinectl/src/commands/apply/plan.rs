@@ -1,5 +1,6 @@
 //! Decides which steps make a cluster match its file, and what forbids them. Planning is pure.
 
+mod charts;
 mod data_loss;
 mod extensions;
 mod guards;
@@ -41,6 +42,8 @@ pub(super) struct Goal {
     pub(super) allow_older_revision: bool,
     pub(super) drop_revocations: bool,
     pub(super) reboot: bool,
+    /// The names of the file's charts, in any state.
+    pub(super) charts: BTreeSet<String>,
     /// Whether enrolment codes are available, from a terminal or from console logs.
     pub(super) can_read_codes: bool,
     /// The name and level of each extension file.
@@ -114,6 +117,7 @@ pub(super) enum BlockerKind {
     OlderRevision,
     RevocationDropped,
     SecretsOutdated,
+    ChartDropped,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -180,6 +184,7 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.check_failed_extensions();
     planner.check_revision();
     planner.check_revocations();
+    planner.check_dropped_charts();
     planner.hold_workers();
     planner.postpone_needless_waits();
     planner.plan.steps.sort_by_key(|step| step.phase);

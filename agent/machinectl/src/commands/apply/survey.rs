@@ -16,6 +16,7 @@ use machined_proto::v1::{
 use super::erased_disks::{self, ErasedDisk};
 use super::observed::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
 use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision};
+use crate::charts::record::SealedRecord;
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::failure::{Failure, FailureKind};
@@ -338,6 +339,7 @@ async fn observe(
     let mut machine = ConfiguredMachine {
         generation: status.generation,
         newest_generation: stored.newest().map_or(0, |newest| newest.number),
+        charts: SealedRecord::all_in(&stored.text),
         revision: revision::recorded_in(&stored.text),
         os_version: status
             .system
@@ -393,7 +395,7 @@ async fn observe(
     {
         machine.held_version = stored_kubernetes_version(&stored.text);
     }
-    if cluster.is_selected(&entry.name) {
+    if cluster.is_selected(&entry.name) && cluster.has_rendered_charts() {
         let held = machine.held_version.as_deref();
         machine.config = compare::compare_config(cluster, entry, link, held, &stored).await?;
     }

@@ -8,7 +8,8 @@ use super::{Action, Phase, Planner, Step, Survey, SurveyedMachine};
 use crate::commands::apply::observed::ConfigDifference;
 
 /// The config sections that have no effect in a worker's config.
-const CONTROL_PLANE_SECTIONS: [&str; 6] = [
+const CONTROL_PLANE_SECTIONS: [&str; 7] = [
+    "charts",
     "cluster.apiServer",
     "cluster.controllerManager",
     "cluster.scheduler",

@@ -1,0 +1,215 @@
+//! Runs the user's `helm`, without access to any cluster.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use machine_config::cluster_file::{ChartEntry, ChartSource};
+use machine_config::{KubernetesVersion, ValueError};
+use machine_pki::Secret;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+use crate::files::describe_io_error;
+
+/// The time limit for one download or one rendering.
+const HELM_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A chart on this workstation's disk.
+pub(super) struct LocalChart<'a> {
+    entry: &'a ChartEntry,
+    kubernetes_version: KubernetesVersion,
+    path: PathBuf,
+    _download: Option<tempfile::TempDir>,
+}
+
+impl<'a> LocalChart<'a> {
+    /// Finds a local chart, or downloads a remote chart into a temporary directory.
+    pub(super) fn fetch(
+        entry: &'a ChartEntry,
+        kubernetes_version: KubernetesVersion,
+    ) -> Result<Self, ValueError> {
+        let (path, download) = match &entry.source {
+            ChartSource::Local(path) => {
+                let found = path.canonicalize().map_err(|error| {
+                    ValueError::new(format!(
+                        "cannot read {}: {}",
+                        path.display(),
+                        describe_io_error(&error)
+                    ))
+                    .with_hint("a chart's path is relative to the cluster file")
+                })?;
+                (found, None)
+            }
+            ChartSource::Remote {
+                chart,
+                repository,
+                version,
+            } => {
+                let failed = |error: std::io::Error| {
+                    ValueError::new(format!(
+                        "cannot store the chart in a temporary directory: {error}"
+                    ))
+                };
+                let folder = tempfile::tempdir().map_err(failed)?;
+                let mut command = helm("pull");
+                command
+                    .arg(format!("--version={version}"))
+                    .args(repository.iter().map(|url| format!("--repo={url}")));
+                command
+                    .arg("--destination")
+                    .arg(folder.path())
+                    .arg("--")
+                    .arg(chart);
+                run(
+                    command,
+                    "",
+                    HELM_TIMEOUT,
+                    "check chart, repository and version, and that helm pull can download the chart",
+                )?;
+                let file = folder.path().read_dir().map_err(failed)?.next();
+                let file = file.ok_or_else(|| ValueError::new("helm pull downloaded no file"))?;
+                (file.map_err(failed)?.path(), Some(folder))
+            }
+        };
+        Ok(Self {
+            entry,
+            kubernetes_version,
+            path,
+            _download: download,
+        })
+    }
+
+    /// Returns the rendered YAML. Helm reads the values from a pipe.
+    pub(super) fn template(&self, values: &str) -> Result<Secret, ValueError> {
+        let mut apis = machine_config::stable_api_kinds(self.kubernetes_version.minor());
+        apis.extend_from_slice(&self.entry.api_versions);
+        let mut command = helm("template");
+        command
+            .args(["--include-crds", "--skip-tests", "--values=-"])
+            .arg(format!("--namespace={}", self.entry.namespace))
+            .arg(format!("--kube-version={}", self.kubernetes_version))
+            .args(apis.iter().map(|api| format!("--api-versions={api}")))
+            .arg(&self.entry.name)
+            .arg(&self.path);
+        run(
+            command,
+            values,
+            HELM_TIMEOUT,
+            "correct the chart or its values",
+        )
+    }
+}
+
+/// Whether `PATH` has a `helm`.
+pub(crate) fn is_installed() -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|folder| folder.join("helm").is_file())
+}
+
+/// Reduces an error to its template position. A template may quote a value in any encoding, so
+/// searching the message for the encrypted values would not be enough.
+pub(super) fn withhold(error: &ValueError) -> ValueError {
+    let pattern = regex::Regex::new(r"[A-Za-z0-9_./-]+/templates/[A-Za-z0-9_./-]+(:[0-9]+)?").ok();
+    let position = pattern.and_then(|pattern| pattern.find(&error.message));
+    let position = position
+        .map(|found| format!(" at {}", found.as_str()))
+        .unwrap_or_default();
+    ValueError::new(format!("rendering failed{position}; the message is hidden because it may contain values from an encrypted file"))
+        .with_hint("to see the message, run helm template with the decrypted values")
+}
+
+fn helm(subcommand: &str) -> Command {
+    let mut command = Command::new("helm");
+    command.arg(subcommand).env("KUBECONFIG", "/dev/null");
+    for name in [
+        "HELM_DEBUG",
+        "HELM_DRIVER",
+        "HELM_KUBEAPISERVER",
+        "HELM_KUBECONTEXT",
+        "KUBERNETES_SERVICE_HOST",
+    ] {
+        command.env_remove(name);
+    }
+    command
+}
+
+fn run(command: Command, input: &str, timeout: Duration, hint: &str) -> Result<Secret, ValueError> {
+    // The callers are synchronous, and the main thread's runtime cannot be entered again.
+    let blocking = || -> std::io::Result<Output> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(communicate(command, input, timeout))
+    };
+    let output = std::thread::scope(|scope| scope.spawn(blocking).join());
+    let output = output.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    let output = output.map_err(|error| match error.kind() {
+        ErrorKind::TimedOut => ValueError::new(format!(
+            "helm did not finish within {} seconds",
+            timeout.as_secs()
+        ))
+        .with_hint(hint),
+        _ => ValueError::new(format!("cannot run helm: {}", describe_io_error(&error)))
+            .with_hint("install Helm 3 or 4 in a directory of PATH"),
+    })?;
+    if output.status.success() {
+        return Ok(Secret::new(
+            String::from_utf8_lossy(&output.stdout).into_owned(),
+        ));
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let message = errors
+        .split_once("Error: ")
+        .map_or(&*errors, |(_, rest)| rest);
+    let lines = message.lines().map(str::trim);
+    let lines: Vec<_> = lines
+        .filter(|line| !line.is_empty() && !line.starts_with("Use --debug"))
+        .collect();
+    Err(ValueError::new(format!(
+        "helm failed ({}): {}",
+        output.status,
+        lines.join(" ")
+    ))
+    .with_hint(hint))
+}
+
+async fn communicate(
+    mut command: Command,
+    input: &str,
+    timeout: Duration,
+) -> std::io::Result<Output> {
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command.kill_on_drop(true).spawn()?;
+    let stdin = child.stdin.take();
+    let write = async move {
+        if let Some(mut stdin) = stdin {
+            // If Helm exits before it has read the values, its own error is the useful one.
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
+    };
+    let both = futures_util::future::join(write, child.wait_with_output());
+    tokio::time::timeout(timeout, both).await?.1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hanging_or_missing_helm_is_reported() {
+        let message = |program: &str| {
+            let mut command = Command::new(program);
+            command.arg("60");
+            run(command, "", Duration::from_millis(50), "")
+                .unwrap_err()
+                .message
+        };
+        assert!(message("sleep").contains("did not finish"));
+        assert!(message("/missing/helm").contains("cannot run helm"));
+    }
+}

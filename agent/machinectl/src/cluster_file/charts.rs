@@ -1,0 +1,134 @@
+//! Adds rendered Helm charts to the configs of a cluster file. Reading the file never runs Helm.
+
+use machine_config::ValueError;
+use machine_config::cluster_file::{ChartEntry, ChartState};
+
+use super::{ClusterFile, invalid_file, unreadable_file};
+use crate::charts::record::{self, Chart, RecordKey, SealedRecord};
+use crate::charts::{ChartRenderer, Regenerate, helm_is_installed};
+use crate::documents::InvalidFile;
+use crate::failure::Failure;
+
+/// The part of a config's size limit that charts must leave for the cluster secrets, which grow
+/// during a rotation.
+const RESERVED_BYTES: usize = 64 * 1024;
+
+impl ClusterFile {
+    /// Renders the charts as for a new cluster.
+    pub(crate) fn render_new_charts(&mut self) -> Result<(), InvalidFile> {
+        let mut charts = Vec::new();
+        for entry in self
+            .wanted_charts()
+            .filter(|entry| !entry.values.is_incomplete)
+        {
+            charts.push(self.render_chart(entry, None, Regenerate::Nothing)?);
+        }
+        self.config_warnings
+            .extend(charts.iter().flat_map(hook_warnings));
+        self.set_charts(&charts.iter().collect::<Vec<_>>())
+    }
+
+    /// Like [`Self::render_new_charts`], but only warns if Helm is not installed.
+    pub(crate) fn check_charts(&mut self) -> Result<(), InvalidFile> {
+        if self.wanted_charts().next().is_some() && !helm_is_installed() {
+            self.config_warnings
+                .insert("the charts were not checked, because helm is not installed".to_owned());
+            return Ok(());
+        }
+        self.render_new_charts()
+    }
+
+    pub(crate) fn wanted_charts(&self) -> impl Iterator<Item = &ChartEntry> {
+        self.definition
+            .charts
+            .iter()
+            .filter(|entry| entry.state != ChartState::Removed)
+    }
+
+    pub(crate) fn chart_key(&self) -> Option<RecordKey> {
+        Some(RecordKey::derive(
+            &self.secrets.effective_disk_recovery_secret()?,
+        ))
+    }
+
+    pub(crate) fn render_chart(
+        &self,
+        entry: &ChartEntry,
+        stored: Option<&SealedRecord>,
+        regenerate: Regenerate,
+    ) -> Result<Chart, InvalidFile> {
+        let first = self
+            .definition
+            .present_machines()
+            .find(|machine| machine.role.is_control_plane());
+        let first = first.and_then(|machine| self.configs.get(&machine.name));
+        let (key, first) = self.chart_key().zip(first).ok_or_else(|| {
+            unreadable_file(
+                &self.path,
+                Failure::refused("charts need a control plane and the machine CA's key"),
+            )
+        })?;
+        let renderer = ChartRenderer {
+            key,
+            kubernetes_version: first.config.configured_kubernetes_version(),
+        };
+        renderer
+            .render(entry, stored, regenerate)
+            .map_err(|mut error| {
+                error.message = self.definition.scrub(error.message);
+                invalid_file(&self.path, vec![entry.problem(error)])
+            })
+    }
+
+    /// Puts the charts in the control planes' configs, and validates those configs again.
+    pub(crate) fn set_charts(&mut self, charts: &[&Chart]) -> Result<(), InvalidFile> {
+        let Some(last) = self.wanted_charts().last() else {
+            return Ok(());
+        };
+        let manifests = record::manifests(charts);
+        let size: usize = manifests.iter().map(|text| text.expose().len()).sum();
+        let (definition, id) = (&self.definition, &self.default_cluster_id);
+        let invalid = |problems| invalid_file(&self.path, problems);
+        for machine in definition
+            .present_machines()
+            .filter(|machine| machine.role.is_control_plane())
+        {
+            let own = definition
+                .render(machine, id)
+                .map_err(invalid)?
+                .text
+                .expose()
+                .len();
+            let available = machine_config::MAX_CONFIG_SIZE.saturating_sub(own + RESERVED_BYTES);
+            if size > available {
+                let message = format!(
+                    "the charts need {} KiB, but only {} KiB fit in the config of {}",
+                    size.div_ceil(1024),
+                    available / 1024,
+                    machine.name
+                );
+                let error = ValueError::new(message)
+                    .with_hint("install large charts with Helm or a GitOps controller");
+                return Err(invalid(vec![last.problem(error)]));
+            }
+            definition
+                .render_with_charts(machine, id, None, &manifests)
+                .map_err(invalid)?;
+        }
+        self.configs.set_chart_manifests(manifests);
+        Ok(())
+    }
+}
+
+/// Returns a warning for each hook that Helm would run during an upgrade.
+pub(crate) fn hook_warnings(chart: &Chart) -> Vec<String> {
+    let hooks = chart.content.skipped_hooks.iter();
+    hooks
+        .map(|hook| {
+            format!(
+                "chart {}: the upgrade hook {hook} is not applied",
+                chart.record.name
+            )
+        })
+        .collect()
+}

@@ -1,0 +1,4 @@
+host: first
+token: none
+certificates: [server]
+storeCA: true
