@@ -1,0 +1,263 @@
+//! Tests the manual's recipes with the real add-ons, on a control plane and a worker in different
+//! subnets. Each stage continues from a snapshot of an earlier stage.
+
+#[path = "addons/database.rs"]
+mod database;
+#[path = "addons/manual.rs"]
+mod manual;
+#[path = "addons/network.rs"]
+mod network;
+
+use anyhow::ensure;
+use network::{
+    expect_outside_response, expect_policy_blocks, expect_response, fetch, pod_address,
+    start_server,
+};
+use qemu_tests::{
+    OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, RoutedStage, Topology, emulated, until,
+};
+use serde_json::json;
+
+const CP1: RoutedNode = RoutedNode {
+    name: "cp1",
+    role: "controlplane",
+    address: "192.0.2.11",
+};
+const W1: RoutedNode = RoutedNode {
+    name: "w1",
+    role: "worker",
+    address: "198.51.100.21",
+};
+
+static CILIUM: Topology = Topology {
+    nodes: &[CP1, W1],
+    addons: &["busybox", "cilium"],
+};
+static ALL_ADDONS: Topology = Topology {
+    nodes: &[CP1, W1],
+    addons: &[
+        "busybox",
+        "cilium",
+        "metallb",
+        "metrics-server",
+        "cloudnative-pg",
+    ],
+};
+
+/// An emulated control plane would lose its leases (docs/decisions/0008).
+const EMULATION_PATCH: &str = "{cluster: {controllerManager: {extraArgs: {leader-elect: false}}, scheduler: {extraArgs: {leader-elect: false}}}}";
+
+static ONE_NODE: RoutedStage = RoutedStage {
+    name: "addons-1",
+    topology: &CILIUM,
+    after: None,
+    steps: create_cluster,
+};
+static TWO_NODES: RoutedStage = RoutedStage {
+    name: "addons-2",
+    topology: &CILIUM,
+    after: Some(&ONE_NODE),
+    steps: add_worker,
+};
+static SERVICES: RoutedStage = RoutedStage {
+    name: "addons-3",
+    topology: &ALL_ADDONS,
+    after: Some(&TWO_NODES),
+    steps: add_metallb_and_metrics_server,
+};
+static DATABASE: RoutedStage = RoutedStage {
+    name: "addons-4",
+    topology: &ALL_ADDONS,
+    after: Some(&SERVICES),
+    steps: add_database,
+};
+
+#[test]
+fn stage_1_one_apply_gives_a_ready_node_with_cilium() -> anyhow::Result<()> {
+    ONE_NODE.run_and_save()
+}
+
+#[test]
+fn stage_2_cilium_connects_nodes_in_two_subnets() -> anyhow::Result<()> {
+    TWO_NODES.run_and_save()
+}
+
+#[test]
+fn stage_3_metallb_announces_an_address_and_metrics_server_responds() -> anyhow::Result<()> {
+    SERVICES.run_and_save()
+}
+
+#[test]
+fn stage_4_database_replicates_commits_from_outside() -> anyhow::Result<()> {
+    DATABASE.run_and_save()
+}
+
+#[test]
+fn stage_5_reboot_moves_the_primary_and_loses_no_commit() -> anyhow::Result<()> {
+    RoutedStage {
+        name: "addons-5",
+        topology: &ALL_ADDONS,
+        after: Some(&DATABASE),
+        steps: reboot_primary,
+    }
+    .run()
+}
+
+#[test]
+fn stage_6_addons_work_after_all_cas_are_rotated() -> anyhow::Result<()> {
+    RoutedStage {
+        name: "addons-6",
+        topology: &ALL_ADDONS,
+        after: Some(&DATABASE),
+        steps: rotate,
+    }
+    .run()
+}
+
+fn create_cluster(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    let base = json!({
+        // metrics-server's recipe would otherwise restart the kubelets in a later stage.
+        "machine": {"kubelet": {"extraConfig": {"serverTLSBootstrap": true}}},
+        "cluster": {
+            "controlPlaneEndpoint": CP1.address,
+            "kubernetesVersion": std::env::var("KUBERNETES_VERSION")?,
+            "allowSchedulingOnControlPlanes": true,
+        },
+    });
+    let emulation = if emulated() { EMULATION_PATCH } else { "{}" };
+    cluster.write_cluster_file(&format!("config: [{base}, {emulation}]\n"))?;
+    manual::add_chart(cluster, "cilium")?;
+    cluster.add_machine("cp1")?;
+    cluster.apply_cluster_file(&["--bootstrap"])?;
+    let nodes = cluster.kubectl("get nodes")?;
+    ensure!(nodes.contains(" Ready "), "{nodes}");
+    // Each rendering of the chart generates new certificates.
+    cluster.with_cluster_file(&["diff", "--exit-code"])?;
+    start_server(cluster, "near", "cp1", false)?;
+    expect_response(cluster, "near", "near.default.svc.cluster.local", "near")
+}
+
+fn add_worker(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    cluster.add_machine("w1")?;
+    start_server(cluster, "far", "w1", false)?;
+    start_server(cluster, "host", "w1", true)?;
+    cluster.apply_cluster_file(&[])?;
+    expect_connected_nodes(cluster)?;
+    expect_policy_blocks(cluster, "near", "far")?;
+
+    // The firewall admits other nodes to the host-network backend, but not the node's neighbours.
+    for source in [OUTSIDE_ADDRESS, "198.51.100.1"] {
+        let response = fetch(source, &format!("{}:8080", W1.address))?;
+        ensure!(response.is_none(), "the firewall admitted {source}");
+    }
+    let port = cluster.kubectl("get service far -o jsonpath={.spec.ports[0].nodePort}")?;
+    expect_outside_response(&format!("{}:{port}", CP1.address), "far")?;
+
+    for node in ["cp1", "w1"] {
+        let tables = cluster
+            .machine(node)?
+            .sh("nft list chains | grep -e table -e chain", 120)?;
+        ensure!(
+            tables.contains("CILIUM_") && !tables.contains("KUBE-SERVICES"),
+            "{node}: {tables}"
+        );
+    }
+    let clients = cluster
+        .machine("w1")?
+        .sh("ss -Htnp dst 127.0.0.1:7445", 120)?;
+    ensure!(
+        clients.contains("cilium-agent"),
+        "Cilium does not use the node's load balancer: {clients}"
+    );
+    cluster
+        .until_prints(
+            "-n kube-system exec daemonset/cilium -c cilium-agent -- cilium-health status",
+            "2/2 reachable",
+        )
+        .map(drop)
+}
+
+/// Checks a pod address, Services by name in both directions, and a backend on the other node's host network.
+fn expect_connected_nodes(cluster: &RoutedCluster<'_>) -> anyhow::Result<()> {
+    expect_response(cluster, "near", "far", "far")?;
+    expect_response(cluster, "far", "near", "near")?;
+    expect_response(cluster, "near", &pod_address(cluster, "far")?, "far")?;
+    expect_response(cluster, "near", "host", "host")
+}
+
+fn add_metallb_and_metrics_server(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    manual::add_chart(cluster, "metallb")?;
+    manual::add_chart(cluster, "metrics-server")?;
+    cluster.apply_cluster_file(&[])?;
+    cluster.with_cluster_file(&["diff", "--exit-code"])?;
+    cluster.until_prints("-n metallb-system get deployment", "1/1")?;
+    let pool = manual::example("kind: IPAddressPool")?;
+    cluster.apply_objects(&format!(
+        "{pool}spec: {{nodeSelectors: [{{matchLabels: {{kubernetes.io/hostname: cp1}}}}]}}\n"
+    ))?;
+    expect_load_balancer(cluster, "far")?;
+    expect_node_metrics(cluster)
+}
+
+fn expect_load_balancer(cluster: &RoutedCluster<'_>, server: &str) -> anyhow::Result<()> {
+    cluster.until_prints(
+        &format!(r#"patch service {server} -p {{"spec":{{"type":"LoadBalancer"}}}}"#),
+        "patched",
+    )?;
+    let query = format!("get service {server} -o jsonpath={{.status.loadBalancer.ingress[0].ip}}");
+    expect_outside_response(&cluster.until_prints(&query, "192.0.2.24")?, server)
+}
+
+fn expect_node_metrics(cluster: &RoutedCluster<'_>) -> anyhow::Result<()> {
+    until(900, "metrics of both nodes", || {
+        Ok(cluster.kubectl("top nodes")?.matches("Mi ").count() == 2)
+    })
+}
+
+fn add_database(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    database::install(cluster, &[W1, CP1])?;
+    database::write_during(cluster, "installation", |_| Ok(()))
+}
+
+fn reboot_primary(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    database::write_during(cluster, "reboot", |cluster| {
+        let node = database::primary_node(cluster)?;
+        cluster.machinectl(&["reboot", "-n", &node])?;
+        until(1200, "the primary to move", || {
+            Ok(database::primary_node(cluster)? != node)
+        })?;
+        let machine = cluster.machine(&node)?;
+        let restart = "reboot: Restarting system";
+        ensure!(
+            !machine.console_text().contains(restart),
+            "{node} rebooted before the switchover"
+        );
+        machine.console(restart, 1200)?;
+        expect_connected_nodes(cluster)
+    })
+}
+
+fn rotate(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    database::write_during(cluster, "rotation", |cluster| {
+        cluster.machinectl(&[
+            "rotate",
+            "start",
+            &cluster.path(""),
+            "--now",
+            "--wait",
+            "--timeout=1h",
+        ])?;
+        ensure!(
+            cluster.kubectl("get nodes").is_err(),
+            "the old kubeconfig still works"
+        );
+        cluster.write_kubeconfig()
+    })?;
+    cluster.kubectl("-n kube-system rollout restart deployment/metrics-server")?;
+    start_server(cluster, "new", "w1", false)?;
+    expect_response(cluster, "near", "new", "new")?;
+    expect_load_balancer(cluster, "new")?;
+    expect_policy_blocks(cluster, "near", "new")?;
+    cluster.kubectl("-n kube-system rollout status deployment/metrics-server")?;
+    expect_node_metrics(cluster)
+}

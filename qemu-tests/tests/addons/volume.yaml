@@ -1,0 +1,11 @@
+# A directory on one node, for one database instance. The test replaces the word in capitals.
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: database-NODE}
+spec:
+  capacity: {storage: 1Gi}
+  accessModes: [ReadWriteOnce]
+  local: {path: /var/lib/database}
+  nodeAffinity:
+    required:
+      nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [NODE]}]}]
