@@ -67,6 +67,8 @@ nav:
           - operations/endpoint.md
           - operations/addons.md
           - operations/charts.md
+          - operations/cilium.md
+          - operations/addon-recipes.md
           - operations/extensions.md
           - operations/build-extension.md
       - Upgrade:
