@@ -13,9 +13,7 @@ use network::{
     expect_outside_response, expect_policy_blocks, expect_response, fetch, pod_address,
     start_server,
 };
-use qemu_tests::{
-    OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, RoutedStage, Topology, emulated, until,
-};
+use qemu_tests::{OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, RoutedStage, Topology, until};
 use serde_json::json;
 
 const CP1: RoutedNode = RoutedNode {
@@ -43,9 +41,6 @@ static ALL_ADDONS: Topology = Topology {
         "cloudnative-pg",
     ],
 };
-
-/// An emulated control plane would lose its leases (docs/decisions/0008).
-const EMULATION_PATCH: &str = "{cluster: {controllerManager: {extraArgs: {leader-elect: false}}, scheduler: {extraArgs: {leader-elect: false}}}}";
 
 static ONE_NODE: RoutedStage = RoutedStage {
     name: "addons-1",
@@ -124,7 +119,7 @@ fn create_cluster(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
             "allowSchedulingOnControlPlanes": true,
         },
     });
-    let emulation = if emulated() { EMULATION_PATCH } else { "{}" };
+    let emulation = json!(manual::emulation_settings("machine-config")?);
     cluster.write_cluster_file(&format!("config: [{base}, {emulation}]\n"))?;
     manual::add_chart(cluster, "cilium")?;
     cluster.add_machine("cp1")?;
@@ -258,6 +253,9 @@ fn rotate(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
     expect_response(cluster, "near", "new", "new")?;
     expect_load_balancer(cluster, "new")?;
     expect_policy_blocks(cluster, "near", "new")?;
-    cluster.kubectl("-n kube-system rollout status deployment/metrics-server")?;
+    cluster.until_prints(
+        "-n kube-system rollout status deployment/metrics-server",
+        "successfully rolled out",
+    )?;
     expect_node_metrics(cluster)
 }

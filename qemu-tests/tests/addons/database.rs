@@ -17,12 +17,13 @@ const ADDRESS: &str = "192.0.2.245";
 /// The file with the acknowledged rows of all stages so far.
 const ACKNOWLEDGED: &str = "acknowledged-rows.json";
 
-/// Installs the operator, and a database with one instance on a local volume of each node.
+/// Installs the operator, and a database with one instance on a local volume of each node. The
+/// first node gets the primary.
 pub(crate) fn install(cluster: &mut RoutedCluster<'_>, nodes: &[RoutedNode]) -> anyhow::Result<()> {
     let mut operator = std::fs::read_to_string(cluster.home().join("cloudnative-pg.yaml"))?;
     if emulated() {
         operator = operator
-            .replace("limits:\n            cpu: 100m\n", "limits:\n")
+            .replace("            cpu: 100m\n", "")
             .replace("- --leader-elect\n", "- --leader-elect=false\n")
             .replace("failureThreshold: 6\n", "failureThreshold: 60\n")
             .replace(
@@ -31,14 +32,21 @@ pub(crate) fn install(cluster: &mut RoutedCluster<'_>, nodes: &[RoutedNode]) -> 
             );
     }
     cluster.apply_objects(&operator)?;
-    for RoutedNode { name, .. } in nodes {
+    for (number, RoutedNode { name, .. }) in (1..).zip(nodes) {
         cluster
             .machine(name)?
             .sh("mkdir -p /var/lib/database", 60)?;
-        cluster.apply_objects(&include_str!("volume.yaml").replace("NODE", name))?;
+        cluster.apply_objects(
+            &include_str!("volume.yaml")
+                .replace("NODE", name)
+                .replace("CLAIM", &format!("db-{number}")),
+        )?;
     }
     let mut database: Value = serde_saphyr::from_str(manual::example("postgresql.cnpg.io/v1")?)?;
     database["spec"]["instances"] = nodes.len().into();
+    for (field, value) in manual::emulation_settings("database")? {
+        database["spec"][field] = value;
+    }
     // Without a password and TLS, a connection costs an emulated machine little time.
     database["spec"]["postgresql"]["pg_hba"] = json!(["host app app all trust"]);
     database["spec"]["managed"]["services"]["additional"] = json!([{
