@@ -10,12 +10,16 @@ mod volumes;
 use std::fmt;
 
 pub use install::{MIN_INSTALL_DISK_BYTES, choose_install_disk};
+pub(crate) use install::{UnknownDataPolicy, choose_system_disk};
 pub use selector::{DiskSelectionError, any_disk_matches};
 pub(crate) use selector::{find_single_disk, matches_selector, refusal_with_disk_list};
 pub use volumes::{UNFINISHED_VOLUME_NAME, VolumeLocation, locate_encrypted_volume, locate_volume};
 
 /// The reason why a disk with a mounted file system is unusable.
 pub const DISK_IN_USE_REASON: &str = "the disk is in use";
+
+/// Describes a disk that has no signature but is not blank.
+pub const UNKNOWN_DATA: &str = "data in an unknown format";
 
 /// A disk that was detected on the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +103,10 @@ impl DiskContents {
     /// Whether the disk contains a machined installation, intact or damaged.
     pub fn is_installation(&self) -> bool {
         matches!(self, Self::Installation | Self::DamagedInstallation)
+    }
+
+    fn is_unknown_data(&self) -> bool {
+        matches!(self, Self::Data(description) if description == UNKNOWN_DATA)
     }
 
     pub(crate) fn is_empty_or_unfinished_install(&self) -> bool {

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use machine_plan::storage::disks::{Disk, DiskContents};
+use machine_plan::storage::disks::{Disk, DiskContents, UNKNOWN_DATA};
 
 use super::COMMAND_TIMEOUT;
 
@@ -37,7 +37,7 @@ pub(super) async fn mark_unknown_data(mut disks: Vec<Disk>, check: ZeroCheck) ->
         let read = tokio::task::spawn_blocking(move || is_blank(&path, check));
         let found = match tokio::time::timeout(COMMAND_TIMEOUT, read).await {
             Ok(Ok(Ok(true))) => continue,
-            Ok(Ok(Ok(false))) => "data in an unknown format",
+            Ok(Ok(Ok(false))) => UNKNOWN_DATA,
             _ => "unreadable data",
         };
         disk.contents = DiskContents::Data(found.to_owned());

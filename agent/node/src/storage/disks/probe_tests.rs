@@ -5,6 +5,7 @@ mod real {
     use std::os::unix::fs::FileExt;
 
     use machine_plan::storage::disks::choose_install_disk;
+    use machine_plan::storage::mirror::selection::{choose_mirrored_disks, choose_second_disk};
     use tempfile::NamedTempFile;
 
     use super::super::*;
@@ -19,6 +20,13 @@ mod real {
         disk
     }
 
+    fn by_path(disk: &Disk) -> DiskSelector {
+        DiskSelector {
+            path: Some(disk.path.clone()),
+            ..DiskSelector::default()
+        }
+    }
+
     async fn probe(disk: &NamedTempFile) -> Vec<Disk> {
         let device = serde_json::json!({
             "path": disk.path(), "type": "disk", "size": SIZE, "ro": false, "model": "Acme", "serial": "S1",
@@ -27,14 +35,16 @@ mod real {
     }
 
     #[tokio::test]
-    async fn install_erases_unknown_data_only_if_the_disk_is_selected_by_serial() {
+    async fn install_erases_unknown_data_only_if_the_disk_is_selected_by_serial_or_path() {
         let disks = probe(&disk_with(b"data", 0)).await;
         let by_model = DiskSelector {
             model: Some("Acme".to_owned()),
             ..DiskSelector::default()
         };
         for selector in [DiskSelector::default(), by_model] {
-            let reason = choose_install_disk(&disks, &selector).unwrap_err().reason;
+            let refusal = choose_install_disk(&disks, &selector).unwrap_err();
+            let (reason, hint) = (refusal.reason, refusal.hint);
+            assert!(hint.contains("path") && hint.contains("zeros"), "{hint}");
             assert!(reason.contains("data in an unknown format"), "{reason}");
         }
         let by_serial = DiskSelector {
@@ -42,6 +52,23 @@ mod real {
             ..DiskSelector::default()
         };
         choose_install_disk(&disks, &by_serial).unwrap();
+        choose_install_disk(&disks, &by_path(&disks[0])).unwrap();
+
+        let unreadable = [Disk {
+            contents: DiskContents::Data("unreadable data".to_owned()),
+            ..disks[0].clone()
+        }];
+        choose_install_disk(&unreadable, &by_path(&disks[0])).unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn mirror_path_erases_unknown_data_only_in_the_installer() {
+        let files = [disk_with(b"", 0), disk_with(b"data", 0)];
+        let disks = [probe(&files[0]).await, probe(&files[1]).await].concat();
+        let mirror = by_path(&disks[1]);
+        let (_, second) = choose_mirrored_disks(&disks, &by_path(&disks[0]), &mirror).unwrap();
+        assert_eq!(second.as_ref(), Some(&disks[1]));
+        choose_second_disk(&disks, &disks[0], &mirror).unwrap_err();
     }
 
     #[tokio::test]

@@ -3,7 +3,8 @@
 use machine_config::DiskSelector;
 
 use crate::storage::disks::{
-    Disk, DiskSelectionError, choose_install_disk, matches_selector, refusal_with_disk_list,
+    Disk, DiskSelectionError, UnknownDataPolicy, choose_install_disk, choose_system_disk,
+    matches_selector, refusal_with_disk_list,
 };
 
 /// Returns the install disk and the disk that mirrors it. If both selectors match the same two
@@ -30,15 +31,25 @@ pub fn choose_mirrored_disks(
     };
     let others = disks.iter().filter(|disk| Some(*disk) != reserved);
     let first = choose_install_disk(&others.cloned().collect::<Vec<_>>(), first)?.clone();
-    let second = choose_second_disk(disks, &first, mirror)?;
+    let second = choose_mirror_disk(disks, &first, mirror, UnknownDataPolicy::AllowPath)?;
     Ok((first, second))
 }
 
 /// Returns the disk that mirrors `first`, or `None` if no other disk matches the selector.
+/// A disk image calls this unattended at boot, so a path is not enough to erase unknown data.
 pub fn choose_second_disk(
     disks: &[Disk],
     first: &Disk,
     mirror: &DiskSelector,
+) -> Result<Option<Disk>, DiskSelectionError> {
+    choose_mirror_disk(disks, first, mirror, UnknownDataPolicy::RequireSerialOrWwn)
+}
+
+fn choose_mirror_disk(
+    disks: &[Disk],
+    first: &Disk,
+    mirror: &DiskSelector,
+    policy: UnknownDataPolicy,
 ) -> Result<Option<Disk>, DiskSelectionError> {
     let others = disks.iter().filter(|disk| disk.path != first.path);
     let others: Vec<Disk> = others.cloned().collect();
@@ -52,10 +63,11 @@ pub fn choose_second_disk(
         }
         return Ok(None);
     }
-    let second = choose_install_disk(&others, mirror).map_err(|refusal| DiskSelectionError {
-        reason: format!("machine.install.mirror: {}", refusal.reason),
-        ..refusal
-    })?;
+    let second =
+        choose_system_disk(&others, mirror, policy).map_err(|refusal| DiskSelectionError {
+            reason: format!("machine.install.mirror: {}", refusal.reason),
+            ..refusal
+        })?;
     match sector_size_mismatch(first, second) {
         Some(why) => Err(refusal_with_disk_list(
             disks,
