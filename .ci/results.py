@@ -26,7 +26,7 @@ FILE = ROOT / "qemu-tests/results.jsonl"
 # More than the largest suite has test files, so that a suite can be run file by file.
 MAX_PARTS_PER_SUITE = 40
 # A run with one of these variables tests other components than the suite does by default.
-VERSION_VARIABLES = ["KUBERNETES_MINOR", "ETCD_MINOR"]
+VERSION_VARIABLES = ["KUBERNETES_MINOR", "ETCD_MINOR", "KUBERNETES_SERVER_TARBALL"]
 INTERRUPTED_CODES = {128 + number for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)}
 # A usage error, and nextest's exit code for a filter that matches no test.
 BAD_SELECTION_CODES = {2, 4}
@@ -42,6 +42,9 @@ class Entry:
     cpu_seconds: int | None = None
     cpu: str | None = None
     note: str | None = None
+
+    def overrides_components(self) -> bool:
+        return self.part.partition("=")[0] in VERSION_VARIABLES
 
     def line(self) -> str:
         return json.dumps({name: value for name, value in asdict(self).items() if value is not None})
@@ -87,7 +90,7 @@ def updated(entries: list[Entry], new: Entry) -> list[Entry]:
     others = [entry for entry in entries if entry.suite != new.suite]
     own = [entry for entry in entries if entry.suite == new.suite and entry.part != new.part] + [new]
     if not new.part and new.result == "passed":
-        own = [new]
+        own = [entry for entry in own if entry.overrides_components()] + [new]
     whole = [entry for entry in own if not entry.part]
     parts = [entry for entry in own if entry.part][-MAX_PARTS_PER_SUITE:]
     return sorted(others + whole + parts, key=lambda entry: entry.suite)
@@ -127,7 +130,8 @@ def record(suite: str, part: str, run: Callable[[], int]) -> int:
     # Suites compile as they go, so they may have tested a change that was made during the run.
     if commit not in ("unknown", current_commit()):
         commit = commit.removesuffix("-dirty") + "-dirty"
-    versions = [f"{name}={os.environ[name]}" for name in VERSION_VARIABLES if os.environ.get(name)]
+    # The file is committed, so a tarball is recorded without its directory.
+    versions = [f"{name}={Path(os.environ[name]).name}" for name in VERSION_VARIABLES if os.environ.get(name)]
     part = " ".join(filter(None, [*versions, part]))
     entry = Entry(suite, part, commit, "failed" if code else "passed", seconds, cpu_seconds, host_cpu())
     try:

@@ -77,6 +77,14 @@ class Results(unittest.TestCase):
         self.shell("just e2e booted")
         self.assertEqual(self.column("part"), [""])
 
+    def test_full_run_keeps_the_parts_that_tested_other_components(self) -> None:
+        self.shell("ACTION=false KUBERNETES_MINOR=1.35 just e2e booted", 1)
+        self.shell("ACTION=false ETCD_MINOR=3.6 just e2e booted install", 1)
+        self.shell("KUBERNETES_SERVER_TARBALL=/downloads/server.tar.gz just e2e booted && just e2e booted")
+        parts = ["", "KUBERNETES_MINOR=1.35", "ETCD_MINOR=3.6 install", "KUBERNETES_SERVER_TARBALL=server.tar.gz"]
+        self.assertEqual(self.column("part"), parts)
+        self.assertEqual(self.column("result"), ["passed", "failed", "failed", "passed"])
+
     def test_oldest_part_is_dropped_at_the_limit(self):
         parts = ["", *map(str, range(40))]
         entries = [{"suite": "booted", "part": part, "commit": "unknown", "result": "passed"} for part in parts]
