@@ -1,7 +1,7 @@
 //! Renders the Helm charts of a cluster file into manifests for the control planes.
 //!
 //! `helm` runs the user's Helm, and `objects` prepares the output for machines. `generated` and
-//! `certificates` keep random values from one run to the next, using the encrypted `record` in the
+//! `certificates` keep random values from one run to the next, using the `record` in the
 //! control planes' configs. `changes` compares two records. Machines see only ordinary manifests.
 
 mod certificates;
@@ -20,7 +20,7 @@ use machine_config::{KubernetesVersion, ValueError};
 
 pub(crate) use certificates::expiry_warning;
 pub(crate) use helm::is_installed as helm_is_installed;
-use record::{Chart, ChartContent, RecordKey, SealedRecord};
+use record::{Chart, ChartContent, ChartRecord};
 
 /// The generated values that a run replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,6 @@ pub(crate) enum Regenerate {
 
 /// The inputs that all charts of a cluster share.
 pub(crate) struct ChartRenderer {
-    pub(crate) key: RecordKey,
     pub(crate) kubernetes_version: KubernetesVersion,
 }
 
@@ -42,13 +41,13 @@ impl ChartRenderer {
     pub(crate) fn render(
         &self,
         entry: &ChartEntry,
-        stored: Option<&SealedRecord>,
+        stored: Option<&ChartRecord>,
         regenerate: Regenerate,
     ) -> Result<Chart, ValueError> {
-        let previous = stored.and_then(|record| self.key.open(record));
+        let previous = stored.and_then(ChartRecord::decode);
         if stored.is_some() && previous.is_none() && regenerate != Regenerate::Everything {
-            return Err(ValueError::new("cannot decrypt the chart's record in the control planes' configs").with_hint(format!(
-                "restore the earlier diskRecoverySecret in the secrets file, or replace the chart's generated passwords and certificates with --regenerate-chart-secrets {}",
+            return Err(ValueError::new("the chart's record in the control planes' configs is damaged").with_hint(format!(
+                "restore an earlier config with machinectl config rollback, or replace the chart's generated passwords and certificates with --regenerate-chart-secrets {}",
                 entry.name
             )));
         }
@@ -62,8 +61,8 @@ impl ChartRenderer {
             old => self.render_content(entry, old, regenerate)?,
         };
         let serial = stored.map_or(1, |record| record.serial.saturating_add(1));
-        let chart = self.key.seal(&entry.name, serial, released, &content);
-        let chart = chart.ok_or_else(|| ValueError::new("cannot encrypt the chart's record"))?;
+        let chart = Chart::encode(&entry.name, serial, released, &content);
+        let chart = chart.ok_or_else(|| ValueError::new("cannot encode the chart's record"))?;
         let unchanged =
             previous.filter(|old| old.content == chart.content && old.record.released == released);
         Ok(unchanged.unwrap_or(chart))
@@ -93,7 +92,7 @@ impl ChartRenderer {
         if let Some(public) = public {
             changes::hide_differences(&mut content, &public.unwrap_or_default());
         }
-        objects::name_hook_jobs(&mut content, &self.key);
+        objects::name_hook_jobs(&mut content, old)?;
         Ok(content)
     }
 }

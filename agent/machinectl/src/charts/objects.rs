@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use machine_config::ValueError;
 use machine_config::syntax::{YamlNode, parse_expanding_aliases};
+use machine_plan::formats::digest::digest;
 use machine_plan::formats::yaml::parse_documents;
 use machine_plan::render::format_kind_and_name;
 use serde_json::Value;
 
-use super::record::{ChartContent, ChartObject, RecordKey};
+use super::record::{ChartContent, ChartObject};
 
 /// The built-in kinds without a namespace that charts contain. An object of any other such kind
 /// gets a namespace, which the API server ignores.
@@ -129,7 +130,11 @@ fn is_hook_job(body: &Value) -> bool {
 }
 
 /// Names each hook Job after its content. A Job is immutable, so a changed Job needs a new name.
-pub(super) fn name_hook_jobs(content: &mut ChartContent, key: &RecordKey) {
+pub(super) fn name_hook_jobs(
+    content: &mut ChartContent,
+    old: Option<&ChartContent>,
+) -> Result<(), ValueError> {
+    content.hook_salt = old.and_then(|old| old.hook_salt.clone());
     for object in content
         .objects
         .iter_mut()
@@ -137,9 +142,18 @@ pub(super) fn name_hook_jobs(content: &mut ChartContent, key: &RecordKey) {
     {
         let name = object.body["metadata"]["name"].as_str().unwrap_or_default();
         let name: String = name.chars().take(MAX_HOOK_NAME_LENGTH).collect();
-        let name = format!("{name}-{}", key.short_digest(&object.body));
-        object.body["metadata"]["name"] = name.into();
+        let is_confidential = !object.hidden.is_empty() || !object.generated.is_empty();
+        if is_confidential && content.hook_salt.is_none() {
+            let salt = machine_pki::random_encryption_key().map_err(|error| {
+                ValueError::new(format!("cannot generate a name for a hook: {error}"))
+            })?;
+            content.hook_salt = Some(salt.expose().to_owned());
+        }
+        let salt = content.hook_salt.as_deref().filter(|_| is_confidential);
+        let hash = digest(format!("{}{}", salt.unwrap_or_default(), object.body).as_bytes());
+        object.body["metadata"]["name"] = format!("{name}-{}", &hash[..8]).into();
     }
+    Ok(())
 }
 
 /// Whether the object gets Helm's release annotations. Helm adopts such an object, and machines

@@ -1,7 +1,8 @@
 //! Stores a rendered chart in the control planes' configs.
 //!
 //! Machines redact the manifests that contain Secrets, so a later run cannot read the generated
-//! values from those manifests. Each chart therefore also has an encrypted copy in a YAML comment.
+//! values from those manifests. Each chart therefore also has a compressed copy in a YAML comment.
+//! Machines return that record to admins, so a config must pass through [`redact`] before display.
 //! The serialized field names are a stored format.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,31 +11,31 @@ use std::io::{Read, Write};
 use data_encoding::BASE64;
 use machine_config::cluster_file::CHART_RECORD_PREFIX;
 use machine_pki::{REDACTED, Secret};
-use machine_plan::formats::digest::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::generated::GeneratedField;
 use super::objects;
 
-/// The passphrase is a 256-bit key, which needs no stretching.
-const SCRYPT_WORK_FACTOR: u8 = 2;
+/// Precedes a record's payload without a space, so that a line break cannot separate the two.
+const PAYLOAD_MARKER: &str = "helm-chart-record:";
 
-/// A rendered chart and its encrypted form.
+/// A rendered chart and its stored form.
 pub(crate) struct Chart {
-    pub(crate) record: SealedRecord,
+    pub(crate) record: ChartRecord,
     pub(crate) content: ChartContent,
 }
 
 /// A chart's record, as a machine returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SealedRecord {
+pub(crate) struct ChartRecord {
     pub(crate) name: String,
     /// Counts the changes, so that a run after an interruption finds the newest record.
     pub(crate) serial: u64,
     /// Whether the chart was applied with `state: released`.
     pub(crate) released: bool,
-    pub(crate) ciphertext: String,
+    /// The chart's content as compressed JSON in Base64, with all passwords and keys.
+    pub(crate) payload: Secret,
 }
 
 /// A rendered chart. The type has no `Debug`, because the objects contain secrets.
@@ -44,6 +45,8 @@ pub(crate) struct ChartContent {
     pub(super) objects: Vec<ChartObject>,
     /// The upgrade hooks that Helm would run, but that are not applied.
     pub(crate) skipped_hooks: Vec<String>,
+    /// Prevents guessing a confidential value from the digest in a hook Job's name.
+    pub(super) hook_salt: Option<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -57,64 +60,33 @@ pub(super) struct ChartObject {
     pub(super) hidden: BTreeSet<String>,
 }
 
-/// The key that encrypts a cluster's records.
-pub(crate) struct RecordKey(Secret);
-
-impl RecordKey {
-    /// Derives the key from a cluster secret that no rotation changes.
-    pub(crate) fn derive(secret: &Secret) -> Self {
-        Self(Secret::new(digest(
-            format!("machined chart record\n{}", secret.expose()).as_bytes(),
-        )))
+/// Replaces the payload of each record in a config, a diff or any other text.
+pub(crate) fn redact(text: &str) -> String {
+    let is_base64 =
+        |character: char| character.is_ascii_alphanumeric() || "+/=".contains(character);
+    let mut pieces = text.split(PAYLOAD_MARKER);
+    let mut shown = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        shown.push_str(REDACTED);
+        shown.push_str(piece.trim_start_matches(is_base64));
     }
+    shown
+}
 
-    /// Returns a short digest from which nobody without the key can guess the value.
-    pub(super) fn short_digest(&self, value: &Value) -> String {
-        digest(format!("{}\n{value}", self.0.expose()).as_bytes())[..8].to_owned()
-    }
-
-    /// Encrypts a record. The returned content is exactly what a later run decrypts.
-    pub(super) fn seal(
-        &self,
-        name: &str,
-        serial: u64,
-        released: bool,
-        content: &ChartContent,
-    ) -> Option<Chart> {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-        encoder.write_all(&serde_json::to_vec(content).ok()?).ok()?;
-        let mut recipient = age::scrypt::Recipient::new(self.0.expose().to_owned().into());
-        recipient.set_work_factor(SCRYPT_WORK_FACTOR);
-        let ciphertext = BASE64.encode(&age::encrypt(&recipient, &encoder.finish().ok()?).ok()?);
-        self.open(&SealedRecord {
-            name: name.to_owned(),
-            serial,
-            released,
-            ciphertext,
-        })
-    }
-
-    /// Returns `None` if the record is damaged or was encrypted with another key.
-    pub(crate) fn open(&self, record: &SealedRecord) -> Option<Chart> {
-        let mut identity = age::scrypt::Identity::new(self.0.expose().to_owned().into());
-        identity.set_max_work_factor(SCRYPT_WORK_FACTOR);
-        let compressed = age::decrypt(
-            &identity,
-            &BASE64.decode(record.ciphertext.as_bytes()).ok()?,
-        )
-        .ok()?;
+impl ChartRecord {
+    /// Returns `None` if the record is damaged.
+    pub(crate) fn decode(&self) -> Option<Chart> {
+        let compressed = BASE64.decode(self.payload.expose().as_bytes()).ok()?;
         let mut text = Vec::new();
         flate2::read::GzDecoder::new(compressed.as_slice())
             .read_to_end(&mut text)
             .ok()?;
         Some(Chart {
-            record: record.clone(),
+            record: self.clone(),
             content: serde_json::from_slice(&text).ok()?,
         })
     }
-}
 
-impl SealedRecord {
     /// Returns the records in a machine's config.
     pub(crate) fn all_in(config: &str) -> Vec<Self> {
         if !config.contains(CHART_RECORD_PREFIX) {
@@ -138,7 +110,7 @@ impl SealedRecord {
             name: words.next()?.to_owned(),
             serial: words.next()?.parse().ok()?,
             released: words.next()? == "released",
-            ciphertext: words.next()?.to_owned(),
+            payload: Secret::new(words.next()?.trim_start_matches(PAYLOAD_MARKER).to_owned()),
         })
     }
 }
@@ -154,6 +126,25 @@ pub(crate) fn manifests(charts: &[&Chart]) -> Vec<Secret> {
 }
 
 impl Chart {
+    /// Creates a record. The returned content is exactly what a later run decodes.
+    pub(super) fn encode(
+        name: &str,
+        serial: u64,
+        released: bool,
+        content: &ChartContent,
+    ) -> Option<Self> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+        encoder.write_all(&serde_json::to_vec(content).ok()?).ok()?;
+        let payload = Secret::new(BASE64.encode(&encoder.finish().ok()?));
+        let record = ChartRecord {
+            name: name.to_owned(),
+            serial,
+            released,
+            payload,
+        };
+        record.decode()
+    }
+
     pub(crate) fn has_generated_values(&self) -> bool {
         self.content
             .objects
@@ -162,15 +153,18 @@ impl Chart {
     }
 
     fn record_manifest(&self) -> String {
-        let SealedRecord {
+        let ChartRecord {
             name,
             serial,
             released,
-            ciphertext,
+            payload,
         } = &self.record;
+        let payload = payload.expose();
         let state = if *released { "released" } else { "present" };
         let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": self.content.namespace } });
-        format!("{CHART_RECORD_PREFIX}{name} {serial} {state} {ciphertext}\n{namespace}\n")
+        format!(
+            "{CHART_RECORD_PREFIX}{name} {serial} {state} {PAYLOAD_MARKER}{payload}\n{namespace}\n"
+        )
     }
 
     /// Writes JSON, which takes much less of the config's size limit than indented YAML.

@@ -31,10 +31,6 @@ fn config_map(data: &str) -> String {
     format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{{data}}}}}\n")
 }
 
-fn key(secret: &str) -> RecordKey {
-    RecordKey::derive(&Secret::new(secret.to_owned()))
-}
-
 #[test]
 fn invalid_chart_entries_are_reported_with_their_line() {
     for (entry, expected) in [
@@ -88,7 +84,7 @@ fn only_install_hooks_are_applied_and_only_namespaced_kinds_get_the_namespace() 
     let names = [1, 1, 2].map(|limit: u8| {
         let mut content = content.clone();
         content.objects[0].body["spec"]["backoffLimit"] = limit.into();
-        objects::name_hook_jobs(&mut content, &key("a"));
+        objects::name_hook_jobs(&mut content, None).unwrap();
         content.objects[0].body["metadata"]["name"].clone()
     });
     assert!(names[0] == names[1] && names[0] != names[2]);
@@ -132,20 +128,26 @@ fn redacted_config_hides_generated_values_but_has_the_record() {
     };
     let before = redacted(&file, "cp1");
     let content = render(&config_map("password: RANDOM"), "correct-horse", None);
-    let chart = key("a").seal("demo", 3, false, &content).unwrap();
+    let chart = Chart::encode("demo", 3, false, &content).unwrap();
     file.set_charts(&[&chart]).unwrap();
     let after = redacted(&file, "cp1");
     assert!(!after.contains("correct-horse"));
     assert!(field_changes(&before, &after).is_empty());
-    let record = SealedRecord::all_in(&after).remove(0);
+    let record = ChartRecord::all_in(&after).remove(0);
     assert_eq!(record, chart.record);
-    assert!(SealedRecord::all_in(&redacted(&file, "w1")).is_empty());
+    assert!(ChartRecord::all_in(&redacted(&file, "w1")).is_empty());
+    assert!(record.decode().unwrap().content == content);
+    assert!(!record::redact(&after).contains(record.payload.expose()));
+    let record = ChartRecord {
+        payload: Secret::new("AAAA".to_owned()),
+        ..record
+    };
     let refusal = file.render_chart(
         &file.definition.charts[0],
         Some(&record),
         Regenerate::Nothing,
     );
-    assert!(refusal.is_err_and(|invalid| invalid.failure.message.contains("cannot decrypt")));
+    assert!(refusal.is_err_and(|invalid| invalid.failure.message.contains("is damaged")));
 }
 
 #[test]
@@ -155,10 +157,37 @@ fn chart_that_exceeds_the_config_size_is_refused() {
         "",
         None,
     );
-    let chart = key("a").seal("demo", 1, false, &content).unwrap();
+    let chart = Chart::encode("demo", 1, false, &content).unwrap();
     let refusal = cluster_file("chart: ./demo")
         .unwrap()
         .set_charts(&[&chart])
         .unwrap_err();
     assert!(refusal.failure.message.contains("fit in the config of cp1"));
+}
+
+#[test]
+fn encrypted_value_outside_a_secret_is_redacted_in_the_config() {
+    let mut file = cluster_file("chart: ./demo").unwrap();
+    let mut content = render(&config_map("site: hunter2"), "", None);
+    changes::hide_differences(&mut content, &render(&config_map("site: a"), "", None));
+    let chart = Chart::encode("demo", 1, false, &content).unwrap();
+    file.set_charts(&[&chart]).unwrap();
+    let document = file.document(file.configs.get("cp1").unwrap()).unwrap();
+    let shown = record::redact(&document.bundle.redacted_yaml());
+    for secret in ["hunter2", chart.record.payload.expose()] {
+        assert!(document.stream.expose().contains(secret) && !shown.contains(secret));
+    }
+}
+
+#[test]
+fn name_of_a_confidential_hook_is_salted_and_stable() {
+    let job = "{apiVersion: batch/v1, kind: Job, metadata: {name: a, annotations: {helm.sh/hook: pre-install, pin: RANDOM}}}";
+    let named = |old: Option<&ChartContent>| {
+        let mut content = render(job, "same", None);
+        objects::name_hook_jobs(&mut content, old).unwrap();
+        content
+    };
+    let first = named(None);
+    assert!(named(Some(&first)) == first);
+    assert_ne!(named(None).objects[0].body, first.objects[0].body);
 }

@@ -4,7 +4,7 @@ use machine_config::ValueError;
 use machine_config::cluster_file::{ChartEntry, ChartState};
 
 use super::{ClusterFile, invalid_file, unreadable_file};
-use crate::charts::record::{self, Chart, RecordKey, SealedRecord};
+use crate::charts::record::{self, Chart, ChartRecord};
 use crate::charts::{ChartRenderer, Regenerate, helm_is_installed};
 use crate::documents::InvalidFile;
 use crate::failure::Failure;
@@ -45,16 +45,10 @@ impl ClusterFile {
             .filter(|entry| entry.state != ChartState::Removed)
     }
 
-    pub(crate) fn chart_key(&self) -> Option<RecordKey> {
-        Some(RecordKey::derive(
-            &self.secrets.effective_disk_recovery_secret()?,
-        ))
-    }
-
     pub(crate) fn render_chart(
         &self,
         entry: &ChartEntry,
-        stored: Option<&SealedRecord>,
+        stored: Option<&ChartRecord>,
         regenerate: Regenerate,
     ) -> Result<Chart, InvalidFile> {
         let first = self
@@ -62,14 +56,10 @@ impl ClusterFile {
             .present_machines()
             .find(|machine| machine.role.is_control_plane());
         let first = first.and_then(|machine| self.configs.get(&machine.name));
-        let (key, first) = self.chart_key().zip(first).ok_or_else(|| {
-            unreadable_file(
-                &self.path,
-                Failure::refused("charts need a control plane and the machine CA's key"),
-            )
+        let first = first.ok_or_else(|| {
+            unreadable_file(&self.path, Failure::refused("charts need a control plane"))
         })?;
         let renderer = ChartRenderer {
-            key,
             kubernetes_version: first.config.configured_kubernetes_version(),
         };
         renderer

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::extension::delivery::Delivery;
 use crate::args::{ApplyArgs, ApplyModeArg, GlobalArgs};
+use crate::charts::record;
 use crate::client::ClientTimeouts;
 use crate::documents::{self, ConfigDocument};
 use crate::enrol;
@@ -197,7 +198,9 @@ async fn apply_to_machine(
     } else {
         let mut machine = connection.machine_client();
         let call = machine.apply_config(request(args, stream));
-        connection.await_response("apply-config", call).await?
+        let mut response = connection.await_response("apply-config", call).await?;
+        response.diff = record::redact(&response.diff);
+        response
     };
     // The machine closes this connection when it leaves maintenance mode.
     drop(connection);

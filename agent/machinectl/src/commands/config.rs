@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use similar::TextDiff;
 
 use crate::args::{ConfigCommand, GlobalArgs, OutputArgs, OutputFormat};
+use crate::charts::record;
 use crate::client::ApiConnection;
 use crate::documents;
 use crate::failure::Failure;
@@ -71,13 +72,17 @@ fn print_outcomes<T>(
     fleet::report_failures(outcomes)
 }
 
+/// Returns a config for display, with its secrets and its Helm chart records redacted.
 pub(super) async fn fetch_config(
     link: &ApiConnection,
     generation: u64,
 ) -> Result<GetConfigResponse, Failure> {
     let request = GetConfigRequest { generation };
-    link.await_response("config get", link.machine_client().get_config(request))
-        .await
+    let mut config = link
+        .await_response("config get", link.machine_client().get_config(request))
+        .await?;
+    config.document = record::redact(&config.document);
+    Ok(config)
 }
 
 async fn get(session: &Session, generation: u64, output: OutputArgs) -> Result<(), Failure> {
@@ -262,7 +267,7 @@ fn show_diffs(outcomes: Vec<MachineOutcome<String>>) -> Result<(), Failure> {
         if several {
             files::print_to_stdout(&format!("# {node}\n"))?;
         }
-        files::print_to_stdout(diff)?;
+        files::print_to_stdout(&record::redact(diff))?;
         if diff.is_empty() {
             crate::tell!("{node}: no difference between the two configs");
         }

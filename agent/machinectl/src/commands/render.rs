@@ -15,6 +15,7 @@ use machine_plan::render::to_yaml;
 use serde_json::Value;
 
 use crate::args::RenderArgs;
+use crate::charts::record;
 use crate::cluster_file::ClusterFile;
 use crate::documents::{self, ConfigDocument};
 use crate::failure::Failure;
@@ -107,7 +108,7 @@ fn print_merged_config(args: &RenderArgs, name: &str) -> Result<(), Failure> {
     }
     let bundle = machine_config::parse_and_validate(text.as_bytes())
         .map_err(|_| Failure::failed("cannot parse a rendered config again"))?;
-    files::print_to_stdout(&bundle.redacted_yaml())
+    files::print_to_stdout(&record::redact(&bundle.redacted_yaml()))
 }
 
 fn desired_state(args: &RenderArgs, document: &ConfigDocument) -> Result<DesiredState, Failure> {

@@ -24,7 +24,6 @@ fn helm_render(
     regenerate: Regenerate,
 ) -> Result<Chart, ValueError> {
     let renderer = ChartRenderer {
-        key: key("a"),
         kubernetes_version: "v1.35.0".parse().unwrap(),
     };
     renderer.render(entry, old.map(|chart| &chart.record), regenerate)

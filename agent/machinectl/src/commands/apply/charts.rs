@@ -8,7 +8,7 @@ use super::observed::Survey;
 use super::plan::{self, Goal, Plan};
 use super::{ManagedCluster, survey};
 use crate::args::ClusterPlanArgs;
-use crate::charts::record::{Chart, SealedRecord};
+use crate::charts::record::{Chart, ChartRecord};
 use crate::charts::{Regenerate, changes, expiry_warning};
 use crate::cluster_file::{ClusterFile, hook_warnings};
 use crate::failure::Failure;
@@ -134,7 +134,7 @@ impl ManagedCluster {
 
     /// Returns the differences between the charts in a control plane's config and in the file.
     pub(super) fn chart_changes(&self, stored_config: &str) -> Vec<FieldChange> {
-        let (records, charts) = (SealedRecord::all_in(stored_config), &self.charts.charts);
+        let (records, charts) = (ChartRecord::all_in(stored_config), &self.charts.charts);
         let names: BTreeSet<_> = records
             .iter()
             .map(|record| &record.name)
@@ -143,7 +143,7 @@ impl ManagedCluster {
         let mut all = Vec::new();
         for name in names {
             let record = records.iter().find(|record| record.name == *name);
-            let old = record.and_then(|record| self.file.chart_key()?.open(record));
+            let old = record.and_then(ChartRecord::decode);
             all.extend(changes::between(name, old.as_ref(), charts.get(name)));
         }
         for change in &mut all {

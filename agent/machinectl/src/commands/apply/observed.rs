@@ -8,7 +8,7 @@ use machine_plan::formats::os_version::OsVersion;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 use super::erased_disks::ErasedDisk;
-use crate::charts::record::SealedRecord;
+use crate::charts::record::ChartRecord;
 
 /// Everything that was observed about a cluster at one time.
 #[derive(Debug, Clone)]
@@ -97,7 +97,7 @@ pub(super) struct ConfiguredMachine {
     pub(super) reset_operation: Option<String>,
     pub(super) config: ConfigState,
     /// The Helm charts in the active config.
-    pub(super) charts: Vec<SealedRecord>,
+    pub(super) charts: Vec<ChartRecord>,
     pub(super) extensions: MachineExtensions,
 }
 
@@ -149,7 +149,7 @@ pub(super) struct ConfigDifference {
 }
 
 impl Survey {
-    pub(super) fn chart_records(&self) -> impl Iterator<Item = &SealedRecord> {
+    pub(super) fn chart_records(&self) -> impl Iterator<Item = &ChartRecord> {
         self.machines
             .iter()
             .filter_map(SurveyedMachine::configured)

@@ -16,7 +16,7 @@ use machined_proto::v1::{
 use super::erased_disks::{self, ErasedDisk};
 use super::observed::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
 use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision};
-use crate::charts::record::SealedRecord;
+use crate::charts::record::ChartRecord;
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::failure::{Failure, FailureKind};
@@ -339,7 +339,7 @@ async fn observe(
     let mut machine = ConfiguredMachine {
         generation: status.generation,
         newest_generation: stored.newest().map_or(0, |newest| newest.number),
-        charts: SealedRecord::all_in(&stored.text),
+        charts: ChartRecord::all_in(&stored.text),
         revision: revision::recorded_in(&stored.text),
         os_version: status
             .system

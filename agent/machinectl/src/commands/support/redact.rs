@@ -70,7 +70,7 @@ impl Redactor {
 
     /// Returns the text with every known or suspected secret replaced by `<redacted>`.
     pub(super) fn redact(&self, text: &str) -> String {
-        let mut text = redact_private_keys(text);
+        let mut text = redact_private_keys(&crate::charts::record::redact(text));
         for secret in &self.known {
             if text.contains(secret.expose()) {
                 text = text.replace(secret.expose(), REDACTED);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Action, Blocker, BlockerKind, Plan, Planner, Survey, SurveyedMachine};
-use crate::charts::record::SealedRecord;
+use crate::charts::record::ChartRecord;
 
 impl Planner<'_> {
     /// A chart may leave the file only after a control plane has applied `state: released`.
@@ -52,7 +52,7 @@ impl Plan {
     pub(in crate::commands::apply) fn check_generated_values(
         &mut self,
         survey: &Survey,
-        record: &SealedRecord,
+        record: &ChartRecord,
     ) {
         let is_stored = survey.chart_records().any(|stored| stored == record);
         // The cluster is surveyed again after an open rollout, during which machines reboot.

@@ -1,12 +1,12 @@
 use super::*;
-use crate::charts::record::SealedRecord;
+use crate::charts::record::ChartRecord;
 
-fn record(released: bool) -> SealedRecord {
-    SealedRecord {
+fn record(released: bool) -> ChartRecord {
+    ChartRecord {
         name: "cilium".to_owned(),
         serial: 1,
         released,
-        ciphertext: String::new(),
+        payload: machine_pki::Secret::new(String::new()),
     }
 }
 
