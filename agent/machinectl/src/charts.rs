@@ -19,6 +19,7 @@ use machine_config::cluster_file::{ChartEntry, ChartState};
 use machine_config::{KubernetesVersion, ValueError};
 
 pub(crate) use certificates::expiry_warning;
+pub(crate) use generated::rename_warning;
 pub(crate) use helm::is_installed as helm_is_installed;
 use record::{Chart, ChartContent, ChartRecord};
 
@@ -53,7 +54,7 @@ impl ChartRenderer {
         }
         let released = entry.state == ChartState::Released;
         let content = match previous.as_ref().map(|chart| &chart.content) {
-            Some(old) if released => old.clone(),
+            Some(old) if released && stored.is_some_and(|record| record.released) => old.clone(),
             Some(old) if old.namespace != entry.namespace => {
                 return Err(ValueError::new(format!("the chart is installed in namespace {}, and cannot move", old.namespace))
                     .with_hint("restore the namespace, or first delete the chart's objects with state: removed"));

@@ -63,6 +63,9 @@ pub struct ClusterPlanArgs {
     /// Replace all passwords, keys and CAs that this Helm chart has generated. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub regenerate_chart_secrets: Vec<String>,
+    /// Use the Helm charts that the control planes have stored, without running Helm. Changes to versions and values are not applied.
+    #[arg(long, conflicts_with_all = ["renew_chart_certificates", "regenerate_chart_secrets"])]
+    pub use_stored_charts: bool,
     /// Reboot the machines that have settings which need a reboot, one at a time.
     #[arg(long)]
     pub reboot: bool,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::certificates;
-use super::record::{ChartContent, ChartObject};
+use super::record::{Chart, ChartContent, ChartObject};
 
 pub(super) const PEM_START: &str = "-----BEGIN ";
 
@@ -63,6 +63,38 @@ pub(super) fn stabilize(
     }
     update_checksums(content);
     Ok(())
+}
+
+/// Warns if one generated value disappears while another appears, as when a Secret is renamed.
+pub(crate) fn rename_warning(old: &Chart, new: &Chart) -> Option<String> {
+    let lost = fields_only_in(&old.content, &new.content).join(", ");
+    let added = fields_only_in(&new.content, &old.content).join(", ");
+    (!lost.is_empty() && !added.is_empty()).then(|| format!(
+        "chart {}: new values are generated for {added}, and the values of {lost} are not carried over; if this is a rename, restore the name or set the current values in an encrypted values file",
+        new.record.name
+    ))
+}
+
+/// Names the generated fields for which `other` has neither the field nor the value.
+fn fields_only_in(content: &ChartContent, other: &ChartContent) -> Vec<String> {
+    let known: Vec<_> = other
+        .objects
+        .iter()
+        .flat_map(|object| object.generated.values())
+        .flat_map(GeneratedField::random_parts)
+        .collect();
+    let mut names = Vec::new();
+    for object in &content.objects {
+        for (path, field) in &object.generated {
+            let is_shared = other
+                .object(&object.id)
+                .is_some_and(|other| other.generated.contains_key(path));
+            if !is_shared && field.random_parts().any(|part| !known.contains(&part)) {
+                names.push(format!("[{}]{path}", object.id));
+            }
+        }
+    }
+    names
 }
 
 fn find_generated(

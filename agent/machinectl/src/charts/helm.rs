@@ -66,7 +66,7 @@ impl<'a> LocalChart<'a> {
                     command,
                     "",
                     HELM_TIMEOUT,
-                    "check chart, repository and version, and that helm pull can download the chart",
+                    "check chart, repository and version, and that helm pull can download the chart; to keep the installed charts during an outage, run diff or apply with --use-stored-charts",
                 )?;
                 let file = folder.path().read_dir().map_err(failed)?.next();
                 let file = file.ok_or_else(|| ValueError::new("helm pull downloaded no file"))?;

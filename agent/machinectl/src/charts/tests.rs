@@ -191,3 +191,18 @@ fn name_of_a_confidential_hook_is_salted_and_stable() {
     assert!(named(Some(&first)) == first);
     assert_ne!(named(None).objects[0].body, first.objects[0].body);
 }
+
+#[test]
+fn renamed_object_or_key_warns_about_the_new_password() {
+    let template = config_map("old: RANDOM");
+    let old = Chart::encode("demo", 1, false, &render(&template, "kept", None)).unwrap();
+    let warning = |template: String| {
+        let content = render(&template, "fresh", Some(&old.content));
+        rename_warning(&old, &Chart::encode("demo", 2, false, &content).unwrap())
+    };
+    let text = warning(config_map("new: RANDOM")).unwrap();
+    assert!(text.contains("for [ConfigMap apps/a].data.new"), "{text}");
+    assert!(warning(template.replace("name: a", "name: b")).is_some());
+    assert_eq!(warning(config_map("old: RANDOM, new: xRANDOM")), None);
+    assert_eq!(warning(config_map("new: kept")), None);
+}

@@ -134,6 +134,7 @@ impl ManagedCluster {
                 path.display()
             ));
         }
+        let charts = charts::RenderedCharts::new(&file, args, &selected)?;
         Ok(Self {
             session: Session::from_context(context, session::timeouts_from_args(common)),
             selected: (!selected.is_empty()).then_some(selected),
@@ -145,7 +146,7 @@ impl ManagedCluster {
                 &mut warnings,
             ),
             extensions: extensions::open_files(&file)?,
-            charts: charts::RenderedCharts::new(&file, args)?,
+            charts,
             warnings,
             file,
         })

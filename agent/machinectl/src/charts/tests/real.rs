@@ -184,4 +184,28 @@ fn chart_from_a_repository_has_its_crds_and_the_cluster_capabilities() {
     assert_eq!(data["minor"], "35");
     assert_eq!(data["budgets"], "true");
     assert!(error_of(&remote("2.0.0")).contains("not found"));
+    let error = helm_render(&remote("2.0.0"), None, Regenerate::Nothing)
+        .map(drop)
+        .unwrap_err();
+    assert!(error.hint.unwrap().contains("--use-stored-charts"));
+}
+
+#[test]
+fn values_that_change_with_the_release_are_applied_and_later_changes_are_not() {
+    let released = |values: &str| ChartEntry {
+        state: ChartState::Released,
+        ..entry(values)
+    };
+    let first = update(&entry(""), None);
+    let second = update(&released("host: second"), Some(&first));
+    let settings = second.content.object("ConfigMap apps/settings").unwrap();
+    assert_eq!(settings.body["data"]["host"], "second");
+    assert_eq!(
+        secret(&second, "login", "password"),
+        secret(&first, "login", "password")
+    );
+    assert_eq!(
+        update(&released("host: third"), Some(&second)).record,
+        second.record
+    );
 }

@@ -9,12 +9,23 @@ use super::plan::{self, Goal, Plan};
 use super::{ManagedCluster, survey};
 use crate::args::ClusterPlanArgs;
 use crate::charts::record::{Chart, ChartRecord};
-use crate::charts::{Regenerate, changes, expiry_warning};
+use crate::charts::{Regenerate, changes, expiry_warning, rename_warning};
 use crate::cluster_file::{ClusterFile, hook_warnings};
 use crate::failure::Failure;
 
 /// Limits the surveys for one plan. Another survey is needed each time a newer record is found.
 const MAX_SURVEYS: usize = 5;
+
+/// The source of a run's charts.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ChartOrigin {
+    #[default]
+    Helm,
+    /// Every chart must have a record.
+    Stored,
+    /// No control plane is selected, so a chart without a record is left out.
+    StoredIfAvailable,
+}
 
 /// The charts of one run, by release name.
 #[derive(Default)]
@@ -23,10 +34,17 @@ pub(super) struct RenderedCharts {
     /// The serial of the record from which each chart was rendered, or 0 if there was no record.
     bases: BTreeMap<String, u64>,
     regenerate: BTreeMap<String, Regenerate>,
+    origin: ChartOrigin,
+    warnings: BTreeMap<String, Option<String>>,
 }
 
 impl RenderedCharts {
-    pub(super) fn new(file: &ClusterFile, args: &ClusterPlanArgs) -> Result<Self, Failure> {
+    /// An empty `selected` stands for all machines.
+    pub(super) fn new(
+        file: &ClusterFile,
+        args: &ClusterPlanArgs,
+        selected: &BTreeSet<String>,
+    ) -> Result<Self, Failure> {
         let mut regenerate = BTreeMap::new();
         for (names, scope) in [
             (&args.renew_chart_certificates, Regenerate::Certificates),
@@ -48,7 +66,23 @@ impl RenderedCharts {
                 regenerate.insert(name.clone(), scope);
             }
         }
+        let selects_control_plane = selected.is_empty()
+            || file
+                .definition
+                .present_machines()
+                .any(|machine| machine.role.is_control_plane() && selected.contains(&machine.name));
+        let origin = match (selects_control_plane, args.use_stored_charts) {
+            (true, false) => ChartOrigin::Helm,
+            (true, true) => ChartOrigin::Stored,
+            (false, _) if regenerate.is_empty() => ChartOrigin::StoredIfAvailable,
+            (false, _) => {
+                let message =
+                    "cannot replace a chart's generated values: -n selects no control plane";
+                return Err(Failure::usage(message).with_next_step("omit -n"));
+            }
+        };
         Ok(Self {
+            origin,
             regenerate,
             ..Self::default()
         })
@@ -76,9 +110,25 @@ impl RenderedCharts {
                 .get(name)
                 .copied()
                 .unwrap_or(Regenerate::Nothing);
-            let chart = file
-                .render_chart(entry, newest, regenerate)
-                .map_err(|invalid| invalid.failure)?;
+            let (chart, warning) = match (self.origin, newest.and_then(ChartRecord::decode)) {
+                (ChartOrigin::Helm, old) => {
+                    let chart = file
+                        .render_chart(entry, newest, regenerate)
+                        .map_err(|invalid| invalid.failure)?;
+                    let warning = old.and_then(|old| rename_warning(&old, &chart));
+                    (chart, warning)
+                }
+                (ChartOrigin::Stored, Some(chart)) => {
+                    let warning = format!(
+                        "chart {name}: using the stored chart; changes to its entry are not applied"
+                    );
+                    (chart, Some(warning))
+                }
+                (ChartOrigin::Stored, None) => return Err(missing_record(name)),
+                (ChartOrigin::StoredIfAvailable, Some(chart)) => (chart, None),
+                (ChartOrigin::StoredIfAvailable, None) => continue,
+            };
+            self.warnings.insert(name.clone(), warning);
             self.charts.insert(name.clone(), chart);
             self.bases.insert(name.clone(), serial);
             changed = true;
@@ -93,6 +143,12 @@ impl RenderedCharts {
         }
         Ok(changed)
     }
+}
+
+fn missing_record(name: &str) -> Failure {
+    let message = format!("no responding control plane has a readable record of chart {name}");
+    Failure::refused(message)
+        .with_next_step("start a control plane that has the chart, or omit --use-stored-charts")
 }
 
 impl ManagedCluster {
@@ -117,6 +173,10 @@ impl ManagedCluster {
                         .extend(warnings.map(|text| self.file.definition.scrub(text)));
                 }
             }
+            for warning in self.charts.warnings.values().flatten() {
+                plan.warnings
+                    .push(self.file.definition.scrub(warning.clone()));
+            }
             return Ok((survey, plan));
         }
         Err(
@@ -129,7 +189,8 @@ impl ManagedCluster {
 
     /// Whether the configs are complete. They are not during the first survey of a run with charts.
     pub(super) fn has_rendered_charts(&self) -> bool {
-        self.file.wanted_charts().count() == self.charts.charts.len()
+        self.charts.origin == ChartOrigin::StoredIfAvailable
+            || self.file.wanted_charts().count() == self.charts.charts.len()
     }
 
     /// Returns the differences between the charts in a control plane's config and in the file.
