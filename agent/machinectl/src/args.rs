@@ -392,6 +392,9 @@ pub enum ConfigCommand {
         /// Fail unless this is the machine's latest config generation.
         #[arg(long, value_name = "N", default_value_t = 0)]
         expected_generation: u64,
+        /// Allow the config to add or delete a Helm chart, or to overwrite a released chart.
+        #[arg(long)]
+        allow_chart_changes: bool,
     },
     /// Compare two config generations, or a file with a machine's config.
     Diff {

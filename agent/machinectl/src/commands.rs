@@ -4,6 +4,7 @@
 mod apply;
 mod apply_config;
 mod bootstrap;
+mod chart_guard;
 pub(crate) mod cluster;
 mod completions;
 mod config;

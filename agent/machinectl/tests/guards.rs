@@ -5,6 +5,8 @@
     reason = "a failed test may panic, and test files need no atomic writes"
 )]
 
+#[path = "guards/charts.rs"]
+mod charts;
 mod common;
 mod fake;
 

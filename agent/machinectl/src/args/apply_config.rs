@@ -50,6 +50,9 @@ pub struct ApplyArgs {
     /// Allow the config to change the machine's hostname.
     #[arg(long)]
     pub rename: bool,
+    /// Allow the config to add or delete a Helm chart, or to overwrite a released chart.
+    #[arg(long)]
+    pub allow_chart_changes: bool,
     /// Wait until the config has taken effect, and print progress to stderr. Machines are updated one at a time, in the order given, and
     /// the command stops at the first timeout.
     #[arg(long)]

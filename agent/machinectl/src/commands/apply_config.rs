@@ -196,6 +196,15 @@ async fn apply_to_machine(
             ..Default::default()
         }
     } else {
+        if !args.allow_chart_changes && document.bundle.config.role().is_control_plane() {
+            let config = document.stream.expose();
+            Box::pin(super::chart_guard::check_config(
+                &connection,
+                config,
+                args.dry_run,
+            ))
+            .await?;
+        }
         let mut machine = connection.machine_client();
         let call = machine.apply_config(request(args, stream));
         let mut response = connection.await_response("apply-config", call).await?;

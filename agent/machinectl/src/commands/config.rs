@@ -28,7 +28,16 @@ pub(super) async fn run(common: &GlobalArgs, command: ConfigCommand) -> Result<(
         ConfigCommand::Rollback {
             generation,
             expected_generation,
-        } => rollback(&session, generation, expected_generation).await,
+            allow_chart_changes,
+        } => {
+            rollback(
+                &session,
+                generation,
+                expected_generation,
+                allow_chart_changes,
+            )
+            .await
+        }
         ConfigCommand::Diff {
             file: Some(file),
             secrets,
@@ -164,11 +173,19 @@ pub(super) fn generation_to_json(generation: &Generation) -> Value {
     })
 }
 
-async fn rollback(session: &Session, generation: u64, expected: u64) -> Result<(), Failure> {
+async fn rollback(
+    session: &Session,
+    generation: u64,
+    expected: u64,
+    allow_chart_changes: bool,
+) -> Result<(), Failure> {
     let outcomes = fleet::run_concurrently(
         session.require_explicit_targets("config rollback")?,
         |target| async move {
             let link = session.connect(&target).await?;
+            if !allow_chart_changes {
+                Box::pin(super::chart_guard::check_rollback(&link, generation)).await?;
+            }
             let request = RollbackConfigRequest {
                 generation,
                 expected_generation: expected,

@@ -41,6 +41,10 @@ pub enum FakeMode {
 #[derive(Clone, Default)]
 pub struct FakeState {
     pub documents: Arc<Mutex<Vec<Vec<u8>>>>,
+    /// The stored configs, by generation. Other generations have a placeholder text.
+    pub configs: Arc<Mutex<std::collections::BTreeMap<u64, String>>>,
+    /// The diff in every `ApplyConfig` response.
+    pub diff: String,
     pub proofs: Arc<Mutex<u32>>,
     pub snapshots: Arc<std::sync::atomic::AtomicU32>,
     /// The actions performed, each prefixed with the machine's name. Several machines may share
@@ -435,6 +439,7 @@ impl MachineService for FakeMachine {
         answer(ApplyConfigResponse {
             generation: 2,
             changed: true,
+            diff: self.state.diff.clone(),
             ..Default::default()
         })
     }
@@ -449,7 +454,8 @@ impl MachineService for FakeMachine {
             0 => 2,
             requested => requested,
         };
-        let document = format!("same: line\ngeneration: {generation}\n");
+        let stored = self.state.configs.lock().unwrap().get(&generation).cloned();
+        let document = stored.unwrap_or_else(|| format!("same: line\ngeneration: {generation}\n"));
         answer(GetConfigResponse {
             generation,
             document,
