@@ -19,7 +19,7 @@ mkdir -p "$images" "$bases"
 
 need_packages binutils debian-archive-keyring ca-certificates erofs-utils cryptsetup-bin fdisk kmod cpio zstd \
     busybox-static dmsetup gcc libc6-dev linux-libc-dev dosfstools mtools python3-pefile
-command -v mkosi >/dev/null || install_from_backports mkosi
+command -v mkosi >/dev/null || install_recent mkosi
 
 # digest PATH...: one line for names and contents, and for what is a program. Other modes are those of somebody's umask.
 digest() {

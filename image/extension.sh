@@ -13,7 +13,7 @@ recipe=$1
 [ -e "$recipe" ] || [ ! -d "$here/extensions/$recipe" ] || recipe=$here/extensions/$recipe
 
 need_packages binutils cryptsetup-bin debian-archive-keyring erofs-utils kmod openssl patch python3 xz-utils
-command -v mkosi >/dev/null || install_from_backports mkosi
+command -v mkosi >/dev/null || install_recent mkosi
 PATH=$("$here/../.ci/tool" go)/bin:$PATH:/usr/sbin
 
 if [ -n "${EXTENSION_KEY:-}" ]; then

@@ -2,6 +2,9 @@
 # because the scripts print their result (a directory) on stdout.
 # shellcheck shell=bash
 
+# shellcheck source=image/host.sh
+. "$(dirname "${BASH_SOURCE[0]}")/host.sh"
+
 # shellcheck disable=SC2034 # used by those who source this
 cache_root=${XDG_CACHE_HOME:-$HOME/.cache}/machined
 
@@ -32,10 +35,11 @@ need_packages() {
     quietly apt-get install -y --no-install-recommends "${missing[@]}"
 }
 
-# install_from_backports NAME...: Debian 12's newer builds, for programs whose own version is too old.
+# install_recent NAME...: installs packages that are too old in Debian 12. On Debian 12, they come from backports.
 # The suite is added for this one call only; the machine's apt configuration stays as it is.
-install_from_backports() {
+install_recent() {
     local sources
+    [ "$(host_release)" = debian-12 ] || { need_packages "$@"; return; }
     log "installing $* from backports"
     sources=$(mktemp -d)
     cp -r /etc/apt/sources.list.d/. "$sources/"
@@ -50,7 +54,7 @@ install_from_backports() {
 need_qemu() {
     need_packages ovmf swtpm
     if ! command -v qemu-system-x86_64 >/dev/null || ! command -v qemu-img >/dev/null; then
-        install_from_backports qemu-system-x86 qemu-utils
+        install_recent qemu-system-x86 qemu-utils
     fi
 }
 
@@ -105,9 +109,14 @@ debian_mirror() {
 
 # apt_source KIND SUITE COMPONENTS [URI]: one deb822 stanza, by default for that mirror.
 apt_source() {
-    local keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+    local keyring=/usr/share/keyrings/debian-archive-keyring.gpg uri=${4:-$(debian_mirror)} list
+    # Debian's cloud images name their mirrors in a file, which mkosi's sandbox cannot read.
+    if [[ $uri == mirror+file:* ]]; then
+        list=${uri#mirror+file:}
+        uri=$(awk '/^[a-z]/ { print $1; exit }' "${list%/}")
+    fi
     printf 'Types: %s\nURIs: %s\nSuites: %s\nComponents: %s\nSigned-By: %s\n\n' \
-        "$1" "${4:-$(debian_mirror)}" "$2" "$3" "$keyring"
+        "$1" "$uri" "$2" "$3" "$keyring"
 }
 
 # image_sources: the apt sources of the node image. The security archive is the one that this machine's apt uses; without one, it is

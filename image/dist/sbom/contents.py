@@ -1,5 +1,6 @@
 """What an image is made of, found by looking at each file of its disk and its initrd."""
 
+import platform
 import re
 import sys
 from pathlib import Path
@@ -51,7 +52,8 @@ def of_image(image, work, cache):
             strangers.append(path)
 
     # Drivers and firmware are copies of those in /usr. Its programs are the building machine's.
-    host, of_host = debian.Installed("/var/lib/dpkg", "/usr/share/doc", "debian-12"), set()
+    host_release = "debian-" + platform.freedesktop_os_release()["VERSION_ID"]
+    host, of_host = debian.Installed("/var/lib/dpkg", "/usr/share/doc", host_release), set()
     for path, file in files(initrd):
         if is_code(file) and path != "/init" and not re.match("/lib/(modules|firmware)/", path):
             owner = host.owner(str(Path("/sbin/dmsetup" if path == "/bin/dmsetup" else path).resolve()), file)
