@@ -25,13 +25,17 @@ default:
 
 # Boots one VM, bootstraps a cluster on it, and shows the node and its pods.
 [group('try')]
-demo: setup
+demo: preflight setup
     @.ci/phases.py binaries image qemu demo-cluster
 
 # Boots three control planes and a worker, replaces a lost machine and recovers a lost quorum. Up to an hour without KVM.
 [group('try')]
 demo-ha *args: image qemu
     image/programs.sh image/demo-ha.sh "{{ cache }}/current-image" {{ quote(bin) }}/machinectl {{ args }}
+
+[private]
+preflight:
+    @.ci/preflight native demo
 
 [private]
 demo-cluster:

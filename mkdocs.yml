@@ -38,6 +38,7 @@ nav:
   - Home: README.md
   - Get started:
       - operations/tutorial.md
+      - build-host.md
       - operations/concepts.md
       - operations/cluster-file.md
       - operations/production.md

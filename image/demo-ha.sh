@@ -52,8 +52,9 @@ show kubectl get nodes
 at "done"
 cat <<END
 
-The cluster is running. To use it:
-  export MACHINECTL_CONFIG=$MACHINECTL_CONFIG KUBECONFIG=$KUBECONFIG XDG_STATE_HOME=$home
+The cluster is running. To use it:${MACHINED_IN_CONTAINER:+
+  sudo .ci/container shell}
+  $(printf 'export MACHINECTL_CONFIG=%q KUBECONFIG=%q XDG_STATE_HOME=%q' "$MACHINECTL_CONFIG" "$KUBECONFIG" "$home")
 To delete the cluster, run this with the same variables set:
-  $machinectl cluster destroy ha
+  $(printf %q "$machinectl") cluster destroy ha
 END

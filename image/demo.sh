@@ -18,11 +18,13 @@ done
 kubectl get nodes,pods -A
 cat <<END
 
-The cluster is running. To use it:
-  export MACHINECTL_CONFIG=$MACHINECTL_CONFIG KUBECONFIG=$KUBECONFIG XDG_STATE_HOME=$home
+The cluster is running. To use it:${MACHINED_IN_CONTAINER:+
+  sudo .ci/container shell}
+  $(printf 'export MACHINECTL_CONFIG=%q KUBECONFIG=%q XDG_STATE_HOME=%q' "$MACHINECTL_CONFIG" "$KUBECONFIG" "$home")
 To delete the cluster, run this with the same variables set:
-  $machinectl cluster destroy demo
+  $(printf %q "$machinectl") cluster destroy demo
 END
+[ -z "${MACHINED_IN_CONTAINER:-}" ] || exit 0 # the container's shell has kubectl
 # This ran with the image's kubectl before all others.
 PATH=${PATH#"${KUBERNETES_BINARIES:-}:"} command -v kubectl >/dev/null ||
     printf 'kubectl is not installed. To use the kubectl that the demo used:\n  alias kubectl=%s/kubectl\n' "$(readlink -f "$(dirname "$machinectl")")"
