@@ -210,8 +210,8 @@ pub(super) fn wait_for_node_ready(ctx: &StageContext<'_>) -> Verdict {
                 && node.lacks_pod_network() =>
         {
             Verdict::needs_operator(
-                "the node is not Ready: no pod network is installed yet",
-                "install a CNI add-on with kubectl, because cluster.networkAddon leaves that to you; if one is installed but does not start, check kubectl get pods -A",
+                "the node is not Ready: no pod network is running yet",
+                "install a CNI add-on, as a chart in the cluster file or with kubectl; if you have done so, its pods may still be starting: check kubectl get pods -A",
             )
         }
         Ok(node) => Verdict::waiting(format!("the node is not Ready: {}", node.ready_message)),
