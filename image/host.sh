@@ -34,14 +34,25 @@ uses_container() {
     esac
 }
 
-# Prints the container engine's command, or fails if the engine is not installed.
+# Prints the name of the build container for the checkout in the current directory.
+container_name() { echo "machined-$(pwd -P | sha256sum | cut -c1-16)"; }
+
+# Prints the container engine's command, or fails if the engine is not installed. If both engines are installed, the engine that has
+# this checkout's container is preferred, then Podman.
 container_engine() {
-    local engine
+    local engine installed=()
     for engine in podman docker; do
-        if [ "${MACHINED_CONTAINER:-$engine}" = $engine ] && command -v $engine >/dev/null; then
-            echo $engine
-            return
-        fi
+        if [ "${MACHINED_CONTAINER:-$engine}" = $engine ] && command -v $engine >/dev/null; then installed+=("$engine"); fi
     done
-    return 1
+    [ ${#installed[@]} -gt 0 ] || return 1
+    # For any other user than root, the query would set up Podman's rootless storage.
+    if [ ${#installed[@]} -gt 1 ] && [ "$(id -u)" = 0 ]; then
+        for engine in "${installed[@]}"; do
+            if timeout 20 "$engine" container inspect "$(container_name)" >/dev/null 2>&1; then
+                echo "$engine"
+                return
+            fi
+        done
+    fi
+    echo "${installed[0]}"
 }

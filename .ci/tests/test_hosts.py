@@ -10,13 +10,13 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FILES = ".ci/just .ci/preflight .ci/container image/host.sh image/lib.sh .devcontainer/Containerfile Cargo.toml"
-PROGRAMS = "awk basename bash cat cut dirname grep mkdir mktemp readlink rm sed sha256sum sort tail timeout"
+PROGRAMS = "awk basename bash cat cut dirname env grep mkdir mktemp realpath rm sed sha256sum sort tail timeout"
 RUST_VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["rust-version"]
 UBUNTU = 'ID=ubuntu\nID_LIKE=debian\nVERSION_ID="24.04"\nPRETTY_NAME="Ubuntu 24.04"'
 ENGINE = """case $1 in
 image) exit 1 ;;
-container) cat "$HOME/container" ;;
-create) echo "${!#}" >"$HOME/container" ;;
+container) cat "$0.container" ;;
+create) echo "${!#}" >"$0.container" ;;
 exec) exit "${EXEC_STATUS:-0}" ;;
 esac"""
 
@@ -161,6 +161,29 @@ class Preflight(MockedHost):
         self.write(".local/state/machined-demo/machinectl/clusters/demo/cluster.json")
         self.shell(".ci/just demo")
 
+    def test_ha_demo_checks_memory_and_disk(self) -> None:
+        self.set_memory(7700, 2000)
+        self.set_disk(3)
+        self.write(".local/state/machined-demo/machinectl/clusters/demo/cluster.json")
+        self.assertRegex(self.shell(".ci/just demo-ha", 1), "2000 MiB.*\n.*3 GB are free.*machined-demo-ha")
+        self.set_disk(25)
+        self.write(".local/state/machined-demo-ha/machinectl/clusters/ha/cluster.json")
+        self.shell(".ci/just demo-ha")
+
+    def test_suggested_command_finds_cargo_outside_the_path(self) -> None:
+        (self.root / "bin/cargo").unlink()
+        self.mock("getent", 'echo "$2:x:0:0::$HOME/$2:/bin/sh"')
+        self.mock("sudo", 'exec "$@"')
+        self.assertIn("Install Rust", self.shell("SUDO_USER=ada .ci/just test", 1))
+        for user, variables in [("ada", "SUDO_USER=ada"), ("root", "")]:
+            cargo = f'#!/bin/sh\n[ "$RUSTUP_HOME" = "$HOME/{user}/.rustup" ] && echo cargo {RUST_VERSION}.0'
+            self.write(f"{user}/.cargo/bin/cargo", cargo)
+            message = self.shell(f"{variables} .ci/just test", 1)
+            self.assertNotIn("Install Rust", message)
+            self.shell(message.split("run: ")[1].splitlines()[0])
+            self.assertTrue(self.calls("just|test"))
+            self.assertEqual(bool(self.calls("sudo")), user != "root")
+
     def test_cgroup_memory_limit_counts(self) -> None:
         self.write("sys/fs/cgroup/memory.max", "max")
         self.shell(".ci/just demo")
@@ -212,7 +235,60 @@ class Container(MockedHost):
         self.mock("docker", "exit 1")
         self.assertIn("'docker info' failed", self.shell(".ci/just demo", 1))
 
+    def test_proxies_and_rust_mirror_reach_build_and_exec_by_name(self) -> None:
+        names = ["http_proxy", "HTTPS_PROXY", "no_proxy", "RUSTUP_DIST_SERVER"]
+        variables = " ".join(f"{name}=secret" for name in names)
+        for engine in ["docker", "podman"]:
+            self.shell(f"{variables} MACHINED_CONTAINER={engine} .ci/just lint")
+            for name in names:
+                self.assertIn(f"|--build-arg|{name}|", self.calls(f"{engine}|build"))
+                self.assertIn(f"|--env|{name}|", self.calls(f"{engine}|exec"))
+            self.assertNotIn("secret", self.calls(engine))
+            self.assertEqual("--http-proxy=false" in self.calls(f"{engine}|create"), engine == "podman")
+        self.assertIn("ARG RUSTUP_DIST_SERVER\n", (REPOSITORY / ".devcontainer/Containerfile").read_text())
+
+    def test_engine_that_has_the_container_is_preferred(self) -> None:
+        self.shell("MACHINED_CONTAINER=docker .ci/just lint")
+        for podman in [ENGINE, "exit 1"]:
+            self.mock("podman", podman)
+            for command, call in [("just lint", "exec"), ("container shell", "exec"), ("container remove", "rm")]:
+                self.shell(f".ci/{command}")
+                self.assertTrue(self.calls(f"docker|{call}"))
+
+    def test_working_docker_is_suggested_if_podman_is_broken(self) -> None:
+        self.mock("podman", "exit 1")
+        self.assertIn("MACHINED_CONTAINER=docker", self.shell(".ci/just demo", 1))
+        self.mock("docker", "exit 1")
+        self.assertNotIn("MACHINED_CONTAINER=docker", self.shell(".ci/just demo", 1))
+
+    def test_git_failure_creates_no_container(self) -> None:
+        self.write("checkout/.git")
+        self.mock("git", "exit 128")
+        self.assertIn("safe.directory", self.shell(".ci/just lint", 1))
+        self.assertFalse(self.calls("podman|create"))
+
+    def test_keys_outside_the_mounts_are_refused(self) -> None:
+        (self.checkout / "out").symlink_to(self.root)
+        (self.root / "in").symlink_to(self.checkout)
+        self.shell('RELEASE_KEYS=. SECUREBOOT_KEY="$HOME/.cache/machined/db.key" EXTENSION_KEY= .ci/just dist')
+        for variable, path in [
+            ("RELEASE_KEYS", "$PWD-keys"),
+            ("SECUREBOOT_KEY", "../db.key"),
+            ("SECUREBOOT_CERTIFICATE", "out/db.crt"),
+            ("EXTENSION_KEY", "$HOME/in/key"),
+        ]:
+            self.assertRegex(self.shell(f'{variable}="{path}" .ci/just dist', 1), f"{variable}=.*outside.*mounted")
+            self.assertFalse(self.calls("podman|exec"))
+
+    def test_destination_of_a_dangling_target_link_is_created(self) -> None:
+        destination = self.root / "disk/target"
+        (self.checkout / "target").symlink_to(destination)
+        self.shell(".ci/just lint")
+        self.assertTrue(destination.is_dir())
+        self.assertIn(f"|{destination}:{destination}|", self.calls("podman|create"))
+
     def test_bad_input_is_rejected(self) -> None:
+        self.assertIn("not a container engine", self.shell("MACHINED_CONTAINER=none .ci/container shell", 1))
         for arguments in ["", "run", "remove all", "stop"]:
             self.assertIn("Usage:", self.shell(f".ci/container {arguments}", 2))
         self.assertIn("without a colon", self.shell('XDG_CACHE_HOME="$HOME/a:b" .ci/just demo', 1))
