@@ -5,6 +5,7 @@
 //! module does no I/O.
 
 mod changes;
+mod chart_values;
 mod charts;
 mod extract;
 mod fields;

@@ -79,6 +79,36 @@ pub fn parse_yaml11_scalar(text: &str) -> Option<Value> {
     }
 }
 
+/// Parses an unquoted scalar other than null as Helm does. Infinity and NaN stay text.
+pub(crate) fn parse_helm_scalar(text: &str) -> Value {
+    match text {
+        "y" | "Y" => Some(Value::Bool(true)),
+        "n" | "N" => Some(Value::Bool(false)),
+        _ if matches!(text.as_bytes(), [b'0'..=b'9' | b'+' | b'-' | b'.', ..]) => {
+            parse_helm_number(&text.replace('_', "").to_ascii_lowercase())
+        }
+        _ => parse_yaml11_scalar(text).filter(Value::is_boolean),
+    }
+    .unwrap_or_else(|| text.into())
+}
+
+fn parse_helm_number(text: &str) -> Option<Value> {
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let (digits, base) = match unsigned.as_bytes() {
+        [b'0', b'x', ..] => (&unsigned[2..], 16),
+        [b'0', b'o', ..] => (&unsigned[2..], 8),
+        [b'0', b'b', ..] => (&unsigned[2..], 2),
+        [b'0', ..] => (unsigned, 8),
+        _ => (unsigned, 10),
+    };
+    let integer = match u64::from_str_radix(digits, base) {
+        Ok(_) if digits.starts_with('+') => None,
+        Ok(number) if text.starts_with('-') => 0_i64.checked_sub_unsigned(number).map(Value::from),
+        result => result.ok().map(Value::from),
+    };
+    integer.or_else(|| Number::from_f64(text.parse().ok()?).map(Value::Number))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -301,12 +301,16 @@ impl TreeBuilder<'_> {
                 Some(key) => entries.push((key, node)),
                 None => {
                     let place = node.place;
+                    let plain = matches!(node.body, YamlValue::Scalar { plain: true, .. });
                     let (text, is_collection) = match node.body {
                         YamlValue::Scalar { text, .. } => (Some(text), false),
                         YamlValue::Unsupported => (None, false),
                         YamlValue::List(_) | YamlValue::Map(_) => (None, true),
                     };
-                    *key = Some(YamlKey { text, place });
+                    *key = Some(YamlKey {
+                        plain,
+                        ..YamlKey::new(text, place)
+                    });
                     if is_collection {
                         // YAML parses a template expression such as `{{ name }}` as a mapping whose
                         // key is a mapping.

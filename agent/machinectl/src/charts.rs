@@ -6,6 +6,7 @@
 
 mod certificates;
 pub(crate) mod changes;
+pub(crate) mod conflicts;
 mod generated;
 mod helm;
 mod objects;

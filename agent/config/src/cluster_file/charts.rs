@@ -6,10 +6,11 @@ use machine_pki::{REDACTED, Secret};
 use serde_json::{Value, json};
 
 use super::fields::{Entry, FieldReader};
+use super::file_names::is_yaml_text;
 use super::includes::{PatchCollector, nest, node_at};
 use super::parse::choose;
 use super::render::GENERATED;
-use super::{ClusterFileProblem, SourceLocation};
+use super::{ClusterFileProblem, SourceLocation, chart_values};
 use crate::ValueError;
 use crate::merge::apply_merge_patch;
 use crate::path::DocumentPath;
@@ -189,7 +190,7 @@ fn parse_source(
             place,
             path,
             "chart and repository do not identify a chart",
-            HINT,
+            corrected_source(chart, repository).unwrap_or_else(|| HINT.to_owned()),
         );
         return None;
     }
@@ -212,6 +213,31 @@ fn parse_source(
         repository: repository.map(str::to_owned),
         version: version.to_owned(),
     })
+}
+
+/// Returns a hint for the ways in which Helm's command line and other tools name a chart.
+fn corrected_source(chart: &str, repository: Option<&str>) -> Option<String> {
+    if chart.starts_with(['.', '/']) || chart.starts_with("oci://") {
+        return Some("remove repository".to_owned());
+    }
+    if chart.contains("://") {
+        return None;
+    }
+    let name = chart.rsplit('/').next()?;
+    let Some(url) = repository else {
+        return Some(format!(
+            "for a local chart, write chart: ./{chart}; for a remote chart, write chart: {name} and repository: https://HOST/PATH"
+        ));
+    };
+    let Some(registry) = url.strip_prefix("oci://") else {
+        return (name != chart)
+            .then(|| format!("write chart: {name}, without the repository's name"));
+    };
+    // The part before an @ may be a password.
+    let registry = registry.rsplit('@').next()?.trim_end_matches('/');
+    Some(format!(
+        "write chart: oci://{registry}/{chart}, and remove repository"
+    ))
 }
 
 fn parse_values(
@@ -244,8 +270,8 @@ fn parse_values(
         }
     }
     ChartValues {
-        all: Secret::new(all.to_string()),
-        unencrypted: has_encrypted.then(|| unencrypted.to_string()),
+        all: Secret::new(chart_values::encode(&all)),
+        unencrypted: has_encrypted.then(|| chart_values::encode(&unencrypted)),
         is_incomplete,
     }
 }
@@ -259,6 +285,13 @@ fn read_values(
     let Some(name) = entry.text().filter(|_| !entry.is_null()) else {
         return Some((vec![entry.clone()], false));
     };
+    if is_yaml_text(name) {
+        let hint = "remove the | or the quotes, so that the values are a mapping";
+        collector
+            .fields
+            .reject(entry.place, path, "is YAML text, not a file name", hint);
+        return None;
+    }
     let file = collector.resolve(name);
     let included = collector.read(&file, entry.place, path)?;
     match collector
@@ -285,6 +318,10 @@ fn check_values(fields: &mut FieldReader, document: &YamlNode, path: &DocumentPa
         );
     } else if let Some((place, path, error)) = find_unusable_value(document) {
         fields.report(place, &path, error);
+    } else if let Some(error) = chart_values::controller_object_error(document) {
+        fields.report(document.place, path, error);
+    } else {
+        chart_values::warn_about_keys(fields, document, true);
     }
 }
 

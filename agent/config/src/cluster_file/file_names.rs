@@ -3,9 +3,13 @@
 use crate::problem::ValueError;
 use crate::variables::{VARIABLE_HINT, has_variable};
 
+pub(super) fn is_yaml_text(name: &str) -> bool {
+    name.contains('\n') || name.contains(": ") || name.starts_with("{\"")
+}
+
 /// Improves the error for a file that does not exist, if the name shows the cause.
 pub(super) fn explain_missing_file(name: &str, error: ValueError) -> ValueError {
-    if name.contains('\n') || name.contains(": ") || name.starts_with("{\"") {
+    if is_yaml_text(name) {
         return ValueError::new("is YAML text, not a file name").with_hint(
             "write a patch as a mapping, without |- or quotes; put other content in a file",
         );

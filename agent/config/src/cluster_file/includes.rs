@@ -55,6 +55,11 @@ pub trait IncludeReader {
     fn skips(&self, _path: &Path) -> bool {
         false
     }
+
+    /// Returns a warning about how the file is stored. This also applies to a skipped file.
+    fn storage_warning(&self, _path: &Path) -> Option<String> {
+        None
+    }
 }
 
 /// Expands inline patches and file names into one shared list of patches.
@@ -250,6 +255,9 @@ impl<'a> PatchCollector<'a> {
             self.fields.reject(place, path, message, hint);
             return None;
         }
+        if let Some(warning) = self.reader.storage_warning(file) {
+            self.fields.warn(place, &warning);
+        }
         if self.reader.skips(file) {
             let warning = format!("{} is encrypted, and was not checked", file.display());
             self.fields.warn(place, &warning);
@@ -399,7 +407,7 @@ pub(super) fn nest(keys: &[&str], value: YamlNode) -> YamlNode {
         let text = Some((*key).to_owned());
         node_at(
             place,
-            YamlValue::Map(vec![(YamlKey { text, place }, value)]),
+            YamlValue::Map(vec![(YamlKey::new(text, place), value)]),
         )
     })
 }

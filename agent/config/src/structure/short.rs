@@ -68,10 +68,7 @@ fn split_by_pattern(
 }
 
 fn entry(at: &YamlNode, name: &str, text: &str, plain: bool) -> (YamlKey, YamlNode) {
-    let key = YamlKey {
-        text: Some(name.to_owned()),
-        place: at.place,
-    };
+    let key = YamlKey::new(Some(name.to_owned()), at.place);
     let text = text.to_owned();
     let body = YamlValue::Scalar { text, plain };
     let (place, bytes) = (at.place, at.bytes.clone());

@@ -39,7 +39,10 @@ pub(super) fn expand_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlK
     }
     let (merges, mut own): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|(key, _)| is_merge(key));
+    let written_count = own.len();
     for (key, node) in merges {
+        let merged_earlier = written_count..own.len();
+        let merge_place = (key.place.line, key.place.column);
         let maps = match node.body {
             YamlValue::List(entries) => entries,
             _ => vec![node],
@@ -51,7 +54,12 @@ pub(super) fn expand_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlK
                 continue;
             };
             for (key, node) in entries {
-                if own.iter().all(|(there, _)| there.text != key.text) {
+                if let Some(index) = own.iter().position(|(there, _)| there.text == key.text) {
+                    let kept = &mut own[index].0;
+                    kept.overrides_later_merge |= merged_earlier.contains(&index)
+                        || (index < written_count
+                            && (kept.place.line, kept.place.column) < merge_place);
+                } else {
                     own.push((key, node));
                 }
             }

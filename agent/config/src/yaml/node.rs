@@ -22,6 +22,21 @@ pub struct YamlKey {
     pub text: Option<String>,
     /// The position at which the key starts.
     pub place: SourcePosition,
+    /// Whether the key was written without quotes.
+    pub(crate) plain: bool,
+    /// Whether a `<<` later in the mapping has the same key. Helm would use the merged value.
+    pub(crate) overrides_later_merge: bool,
+}
+
+impl YamlKey {
+    pub(crate) fn new(text: Option<String>, place: SourcePosition) -> Self {
+        Self {
+            text,
+            place,
+            plain: false,
+            overrides_later_merge: false,
+        }
+    }
 }
 
 /// A parsed YAML value, with its source position.
@@ -164,9 +179,8 @@ impl YamlNode {
     pub fn to_helm_json(&self) -> Value {
         match &self.body {
             _ if self.is_null() => Value::Null,
-            YamlValue::Scalar { text, plain } => scalar::parse_yaml11_scalar(text)
-                .filter(|_| *plain)
-                .unwrap_or_else(|| text.as_str().into()),
+            YamlValue::Scalar { text, plain: true } => scalar::parse_helm_scalar(text),
+            YamlValue::Scalar { text, .. } => text.as_str().into(),
             YamlValue::List(entries) => entries.iter().map(Self::to_helm_json).collect(),
             YamlValue::Map(entries) => Value::Object(
                 entries

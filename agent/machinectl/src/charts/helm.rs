@@ -97,7 +97,7 @@ impl<'a> LocalChart<'a> {
             command,
             values,
             HELM_TIMEOUT,
-            "correct the chart or its values",
+            "correct the chart or its values; if the chart requires an API such as monitoring.coreos.com/v1, install its CRDs and list the API in apiVersions",
         )
     }
 }

@@ -25,31 +25,29 @@ const CLUSTER_SCOPED_KINDS: [&str; 19] = [
 /// Leaves room for a hyphen and a digest in a Job's name, which may have 63 characters.
 const MAX_HOOK_NAME_LENGTH: usize = 54;
 
+/// Precedes the template's path at the start of each document in Helm's output.
+const SOURCE_HEADER: &str = "---\n# Source: ";
+
 /// Parses Helm's output. Of the hooks, only those that run at installation remain.
 pub(super) fn parse(text: &str, namespace: &str) -> Result<ChartContent, ValueError> {
     let mut bodies = Vec::new();
-    for document in read_documents(text)? {
-        match document["items"].as_array() {
-            Some(items) if document["kind"] == "List" || document["metadata"]["name"].is_null() => {
-                bodies.extend_from_slice(items)
-            }
-            _ if document.is_null() || document["kind"] == "List" => {}
-            _ => bodies.push(document),
-        }
+    for part in split_by_template(text) {
+        let objects = read_objects(part).map_err(|error| name_template(part, error))?;
+        bodies.extend(objects.into_iter().map(|body| (part, body)));
     }
-    bodies.sort_by_key(|body| !has_hook(body, "pre-install"));
+    bodies.sort_by_key(|(_, body)| !has_hook(body, "pre-install"));
     let mut content = ChartContent {
         namespace: namespace.to_owned(),
         ..ChartContent::default()
     };
-    for mut body in bodies {
+    for (part, mut body) in bodies {
         if hooks(&body).is_some() && !has_hook(&body, "-install") {
             if has_hook(&body, "-upgrade") {
                 content.skipped_hooks.push(format_kind_and_name(&body));
             }
             continue;
         }
-        check_object(&body)?;
+        check_object(&body).map_err(|error| name_template(part, error))?;
         set_namespace(&mut body, namespace);
         let id = format_kind_and_name(&body);
         content
@@ -73,6 +71,41 @@ pub(super) fn parse(text: &str, namespace: &str) -> Result<ChartContent, ValueEr
     Ok(content)
 }
 
+fn split_by_template(mut text: &str) -> Vec<&str> {
+    let (separator, mut parts) = (format!("\n{SOURCE_HEADER}"), Vec::new());
+    while let Some(index) = text.find(&separator) {
+        let (part, rest) = text.split_at(index + 1);
+        parts.push(part);
+        text = rest;
+    }
+    parts.push(text);
+    parts
+}
+
+fn name_template(part: &str, mut error: ValueError) -> ValueError {
+    if let Some(path) = part
+        .strip_prefix(SOURCE_HEADER)
+        .and_then(|rest| rest.lines().next())
+    {
+        error.message = format!("{path}: {}", error.message);
+    }
+    error
+}
+
+fn read_objects(text: &str) -> Result<Vec<Value>, ValueError> {
+    let mut bodies = Vec::new();
+    for document in read_documents(text)? {
+        match document["items"].as_array() {
+            Some(items) if document["kind"] == "List" || document["metadata"]["name"].is_null() => {
+                bodies.extend_from_slice(items)
+            }
+            _ if document.is_null() || document["kind"] == "List" => {}
+            _ => bodies.push(document),
+        }
+    }
+    Ok(bodies)
+}
+
 /// Helm accepts duplicate keys, which only the second parser does.
 fn read_documents(text: &str) -> Result<Vec<Value>, ValueError> {
     parse_documents(text).or_else(|_| {
@@ -80,7 +113,7 @@ fn read_documents(text: &str) -> Result<Vec<Value>, ValueError> {
         let documents = parse_expanding_aliases(text, &mut problems);
         match problems.first() {
             Some(problem) => Err(ValueError::new(format!(
-                "line {} of the output of helm template: {}",
+                "line {} of the rendered document: {}",
                 problem.line, problem.message
             ))),
             None => Ok(documents.iter().map(YamlNode::to_helm_json).collect()),

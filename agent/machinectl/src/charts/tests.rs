@@ -1,3 +1,4 @@
+mod mistakes;
 mod real;
 
 use std::path::Path;

@@ -5,7 +5,7 @@ use machine_config::cluster_file::{ChartEntry, ChartState};
 
 use super::{ClusterFile, invalid_file, unreadable_file};
 use crate::charts::record::{self, Chart, ChartRecord};
-use crate::charts::{ChartRenderer, Regenerate, helm_is_installed};
+use crate::charts::{ChartRenderer, Regenerate, conflicts, helm_is_installed};
 use crate::documents::InvalidFile;
 use crate::failure::Failure;
 
@@ -25,6 +25,10 @@ impl ClusterFile {
         }
         self.config_warnings
             .extend(charts.iter().flat_map(hook_warnings));
+        for chart in &charts {
+            let warning = self.builtin_warning(chart);
+            self.config_warnings.extend(warning);
+        }
         self.set_charts(&charts.iter().collect::<Vec<_>>())
     }
 
@@ -70,11 +74,28 @@ impl ClusterFile {
             })
     }
 
+    /// Returns a warning if the chart replaces objects of CoreDNS or kube-proxy.
+    pub(crate) fn builtin_warning(&self, chart: &Chart) -> Option<String> {
+        let first = self
+            .definition
+            .present_machines()
+            .find(|machine| machine.role.is_control_plane())?;
+        conflicts::builtin_warning(chart, &self.configs.get(&first.name)?.config)
+    }
+
     /// Puts the charts in the control planes' configs, and validates those configs again.
     pub(crate) fn set_charts(&mut self, charts: &[&Chart]) -> Result<(), InvalidFile> {
         let Some(last) = self.wanted_charts().last() else {
             return Ok(());
         };
+        if let Some((name, mut error)) = conflicts::between_charts(charts) {
+            let entry = self.wanted_charts().find(|entry| entry.name == name);
+            error.message = self.definition.scrub(error.message);
+            return Err(invalid_file(
+                &self.path,
+                vec![entry.unwrap_or(last).problem(error)],
+            ));
+        }
         let manifests = record::manifests(charts);
         let size: usize = manifests.iter().map(|text| text.expose().len()).sum();
         let (definition, id) = (&self.definition, &self.default_cluster_id);

@@ -1,5 +1,6 @@
 //! Reads the files that a cluster file includes.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use machine_config::ValueError;
@@ -24,6 +25,14 @@ impl IncludeReader for DiskReader<'_> {
         self.0.is_none() && is_encrypted_file(path)
     }
 
+    fn storage_warning(&self, path: &Path) -> Option<String> {
+        ensure_regular_file(path).ok()?;
+        let bytes = files::read_up_to_config_limit(path).ok()?;
+        is_sops_without_encrypted_values(&String::from_utf8_lossy(&bytes)).then(|| {
+format!("the SOPS file {} has no encrypted value; decrypt the file, and encrypt it again with a rule that selects its fields (no encrypted_regex)", path.display())
+})
+    }
+
     fn read(&self, path: &Path) -> Result<IncludedFile, ValueError> {
         ensure_regular_file(path)?;
         let keys = self.0.cloned().unwrap_or_default();
@@ -40,6 +49,17 @@ impl IncludeReader for DiskReader<'_> {
             encrypted: file.is_encrypted(),
         })
     }
+}
+
+/// Whether the only ciphertext outside comments is the MAC, which each document of the file repeats.
+fn is_sops_without_encrypted_values(text: &str) -> bool {
+    let values: BTreeSet<_> = text
+        .split(SOPS_VALUE_PREFIX)
+        .skip(1)
+        .filter_map(|rest| rest.split(']').next())
+        .filter(|value| !value.ends_with("type:comment"))
+        .collect();
+    values.len() == 1 && text.contains("lastmodified")
 }
 
 /// Refuses standard input, pipes and devices, from which a read might never return.

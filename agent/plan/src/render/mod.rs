@@ -90,7 +90,7 @@ pub use objects::{
     AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,
     CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, EarlierConfig, InvalidTokenError,
     ManifestError, ObjectRemovedFromConfig, TOKEN_SECRET_TYPE, TOKEN_USAGES, UserEditableObject,
-    decide_apply, find_manifest_config_key, format_kind_and_name, is_token_id,
+    addon_objects, decide_apply, find_manifest_config_key, format_kind_and_name, is_token_id,
     kubeadm_cluster_objects, kubeadm_join_command, object_key, objects_removed_from_config,
     parse_user_manifests, token_secret_name, unwanted_addon_objects, user_editable_objects,
 };

@@ -168,6 +168,7 @@ impl ManagedCluster {
                 if !chart.record.released {
                     let warnings = hook_warnings(chart)
                         .into_iter()
+                        .chain(self.file.builtin_warning(chart))
                         .chain(expiry_warning(chart, jiff::Timestamp::now()));
                     plan.warnings
                         .extend(warnings.map(|text| self.file.definition.scrub(text)));

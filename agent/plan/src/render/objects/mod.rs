@@ -64,6 +64,14 @@ pub fn kubeadm_cluster_objects(
     objects.extend(bootstrap::token_secret(secrets, token_expires));
     objects.extend(config_maps::kubeadm_config_objects(config));
     objects.extend(config_maps::kubelet_config_objects(config));
+    objects.extend(addon_objects(config));
+    objects
+}
+
+/// Returns the objects of kube-proxy and CoreDNS, if the config enables those add-ons.
+#[must_use]
+pub fn addon_objects(config: &MachineConfig) -> Vec<Value> {
+    let mut objects = Vec::new();
     if config.kube_proxy().enabled {
         objects.extend(proxy::kube_proxy_objects(config));
     }
