@@ -39,3 +39,7 @@ pub const CHECK_POD_PLACEMENT_KEY: &str = "machined-check-pod-placement";
 /// The gRPC metadata key that limits `old_pods` of `GetKeyRotationImpact` to the DaemonSet pods that
 /// can copy their token to the host. An agent that supports the key repeats it in the response.
 pub const HOST_TOKEN_PODS_KEY: &str = "machined-host-token-pods";
+
+/// The gRPC metadata key that makes `GetConfig` return the records of Helm charts, which contain
+/// passwords and CA keys. The value is ignored.
+pub const CHART_RECORDS_KEY: &str = "machined-chart-records";

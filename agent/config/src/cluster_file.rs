@@ -26,7 +26,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub use changes::{FieldChange, field_changes, stored_kubernetes_version};
-pub use charts::{CHART_RECORD_PREFIX, ChartEntry, ChartSource, ChartState, ChartValues};
+pub use charts::{
+    CHART_PAYLOAD_MARKER, CHART_RECORD_PREFIX, ChartEntry, ChartSource, ChartState, ChartValues,
+    redact_chart_records,
+};
 pub use extract::{ClusterOutline, OutlineMachine};
 pub use includes::{IncludeReader, IncludedFile, split_field_path};
 pub use render::RenderedConfig;

@@ -2,23 +2,22 @@
 //!
 //! Machines redact the manifests that contain Secrets, so a later run cannot read the generated
 //! values from those manifests. Each chart therefore also has a compressed copy in a YAML comment.
-//! Machines return that record to admins, so a config must pass through [`redact`] before display.
+//! Older agents do not redact the record, so a config must pass through [`redact`] before display.
 //! The serialized field names are a stored format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 
 use data_encoding::BASE64;
-use machine_config::cluster_file::CHART_RECORD_PREFIX;
+pub(crate) use machine_config::cluster_file::redact_chart_records as redact;
+use machine_config::cluster_file::{CHART_PAYLOAD_MARKER, CHART_RECORD_PREFIX};
 use machine_pki::{REDACTED, Secret};
+use machined_proto::v1::GetConfigRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::generated::GeneratedField;
 use super::objects;
-
-/// Precedes a record's payload without a space, so that a line break cannot separate the two.
-const PAYLOAD_MARKER: &str = "helm-chart-record:";
 
 /// A rendered chart and its stored form.
 pub(crate) struct Chart {
@@ -60,17 +59,14 @@ pub(super) struct ChartObject {
     pub(super) hidden: BTreeSet<String>,
 }
 
-/// Replaces the payload of each record in a config, a diff or any other text.
-pub(crate) fn redact(text: &str) -> String {
-    let is_base64 =
-        |character: char| character.is_ascii_alphanumeric() || "+/=".contains(character);
-    let mut pieces = text.split(PAYLOAD_MARKER);
-    let mut shown = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        shown.push_str(REDACTED);
-        shown.push_str(piece.trim_start_matches(is_base64));
-    }
-    shown
+/// Returns a request for a config with its records. An older agent always returns the records.
+pub(crate) fn config_request(generation: u64) -> tonic::Request<GetConfigRequest> {
+    let mut request = tonic::Request::new(GetConfigRequest { generation });
+    let value = tonic::metadata::MetadataValue::from_static("true");
+    request
+        .metadata_mut()
+        .insert(machined_proto::CHART_RECORDS_KEY, value);
+    request
 }
 
 impl ChartRecord {
@@ -110,7 +106,12 @@ impl ChartRecord {
             name: words.next()?.to_owned(),
             serial: words.next()?.parse().ok()?,
             released: words.next()? == "released",
-            payload: Secret::new(words.next()?.trim_start_matches(PAYLOAD_MARKER).to_owned()),
+            payload: Secret::new(
+                words
+                    .next()?
+                    .trim_start_matches(CHART_PAYLOAD_MARKER)
+                    .to_owned(),
+            ),
         })
     }
 }
@@ -163,7 +164,7 @@ impl Chart {
         let state = if *released { "released" } else { "present" };
         let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": self.content.namespace } });
         format!(
-            "{CHART_RECORD_PREFIX}{name} {serial} {state} {PAYLOAD_MARKER}{payload}\n{namespace}\n"
+            "{CHART_RECORD_PREFIX}{name} {serial} {state} {CHART_PAYLOAD_MARKER}{payload}\n{namespace}\n"
         )
     }
 

@@ -1,9 +1,7 @@
 //! Stops `apply-config` and `config rollback` from deleting or overwriting a Helm chart's objects.
 
-use machined_proto::v1::GetConfigRequest;
-
 use super::config::list_generations;
-use crate::charts::record::ChartRecord;
+use crate::charts::record::{ChartRecord, config_request};
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 
@@ -45,7 +43,7 @@ pub(super) async fn check_rollback(link: &ApiConnection, generation: u64) -> Res
 
 async fn stored_config(link: &ApiConnection, generation: u64) -> Result<Option<String>, Failure> {
     let mut client = link.machine_client();
-    let call = client.get_config(GetConfigRequest { generation });
+    let call = client.get_config(config_request(generation));
     let config = if_readable(link.await_response("config get", call).await)?;
     Ok(config.map(|config| config.document))
 }

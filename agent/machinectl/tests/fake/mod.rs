@@ -40,6 +40,8 @@ pub enum FakeMode {
 /// The fake machine's state and the requests that it received, shared with the test.
 #[derive(Clone, Default)]
 pub struct FakeState {
+    /// Whether `GetConfig` returns chart records only on request, which an older agent does not do.
+    pub redacts_chart_records: Arc<std::sync::atomic::AtomicBool>,
     pub documents: Arc<Mutex<Vec<Vec<u8>>>>,
     /// The stored configs, by generation. Other generations have a placeholder text.
     pub configs: Arc<Mutex<std::collections::BTreeMap<u64, String>>>,
@@ -450,12 +452,23 @@ impl MachineService for FakeMachine {
         Err(Status::failed_precondition("no config is being tried"))
     }
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
+        let redacts = self
+            .state
+            .redacts_chart_records
+            .load(std::sync::atomic::Ordering::SeqCst)
+            && !request
+                .metadata()
+                .contains_key(machined_proto::CHART_RECORDS_KEY);
         let generation = match request.into_inner().generation {
             0 => 2,
             requested => requested,
         };
         let stored = self.state.configs.lock().unwrap().get(&generation).cloned();
-        let document = stored.unwrap_or_else(|| format!("same: line\ngeneration: {generation}\n"));
+        let mut document =
+            stored.unwrap_or_else(|| format!("same: line\ngeneration: {generation}\n"));
+        if redacts {
+            document = machine_config::cluster_file::redact_chart_records(&document);
+        }
         answer(GetConfigResponse {
             generation,
             document,

@@ -109,6 +109,9 @@ fn deleting_or_overwriting_a_chart_needs_the_flag() {
 fn stored_chart_needs_no_helm_and_survives_a_recovery_key_rotation() {
     let (repo, machine) = cluster_with_chart();
     repo.write("cluster.yaml", &(repo.read("cluster.yaml") + CHARTS));
+    machine
+        .redacts_chart_records
+        .store(true, std::sync::atomic::Ordering::SeqCst);
     stdout(&repo, "rotate recovery-key .");
     repo.expect("diff", 3, "charts.demo");
     repo.expect("diff --use-stored-charts", 0, "using the stored chart");

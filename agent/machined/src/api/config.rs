@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use machine_config::ConfigBundle;
+use machine_config::cluster_file::redact_chart_records;
 use machine_node::extensions::ExtensionStore;
 use machine_node::ledger::{
     ActivationMode, ConfigEntry, ConfigSubmission, GenerationState, Ledger, RespondingPeers,
@@ -298,6 +299,7 @@ fn diff(current: Option<&ConfigEntry>, new: &ConfigSubmission) -> String {
         .context_radius(DIFF_CONTEXT_LINES)
         .header(&name, "new")
         .to_string();
+    let text = redact_chart_records(&text);
     let differs = current.is_none_or(|c| c.text.expose() != new.text);
     let key_id = |bundle: &ConfigBundle| Some(bundle.disk_recovery_key()?.key.id());
     let key_ids = current
@@ -324,13 +326,18 @@ fn state_of(ledger: &Ledger, number: u64) -> Option<GenerationState> {
 pub(super) fn get_redacted_config(
     ledger: &Ledger,
     number: u64,
+    with_chart_records: bool,
 ) -> Result<v1::GetConfigResponse, Status> {
     let entry = ledger
         .generation_or_newest_if_zero(number)
         .map_err(|e| convert::ledger_error_status(&e))?;
+    let mut document = entry.bundle.redacted_yaml();
+    if !with_chart_records {
+        document = redact_chart_records(&document);
+    }
     Ok(v1::GetConfigResponse {
         generation: entry.generation.number,
-        document: entry.bundle.redacted_yaml(),
+        document,
     })
 }
 

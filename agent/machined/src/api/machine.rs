@@ -131,8 +131,15 @@ impl MachineService for MachineHandler {
         &self,
         request: Request<v1::GetConfigRequest>,
     ) -> RpcResult<v1::GetConfigResponse> {
-        config::get_redacted_config(&self.parts.ledger, request.get_ref().generation)
-            .map(Response::new)
+        let with_records = request
+            .metadata()
+            .contains_key(machined_proto::CHART_RECORDS_KEY);
+        config::get_redacted_config(
+            &self.parts.ledger,
+            request.get_ref().generation,
+            with_records,
+        )
+        .map(Response::new)
     }
 
     async fn list_generations(

@@ -4,12 +4,12 @@ use jiff::Timestamp;
 use machine_config::cluster_file::{self, FieldChange, MachineEntry, MachineState, RenderedConfig};
 use machine_pki::Secret;
 use machined_proto::v1::{
-    ApplyConfigRequest, ApplyMode, Disk, Generation, GetConfigRequest, GetHostDisksRequest,
-    ListGenerationsRequest,
+    ApplyConfigRequest, ApplyMode, Disk, Generation, GetHostDisksRequest, ListGenerationsRequest,
 };
 
 use super::observed::{ConfigDifference, ConfigState};
 use super::{ManagedCluster, USER_SUFFIX, erased_disks, restarts, revision};
+use crate::charts::record::config_request;
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::files;
@@ -233,6 +233,6 @@ async fn stored_config(
     let active = generations.iter().find(|generation| generation.current);
     let generation = active.map_or(0, |generation| generation.number);
     let mut client = link.machine_client();
-    let call = client.get_config(GetConfigRequest { generation });
+    let call = client.get_config(config_request(generation));
     Ok(link.await_response("config get", call).await?.document)
 }

@@ -47,7 +47,7 @@ async fn config_change_is_accepted_and_returns_a_diff_without_secrets() {
         response.diff.contains("-  hostname: cp1") && response.diff.contains("+  hostname: cp2")
     );
     assert!(!response.diff.contains("PRIVATE KEY"), "{}", response.diff);
-    let shown = get_redacted_config(&ledger, 0).unwrap();
+    let shown = get_redacted_config(&ledger, 0, false).unwrap();
     assert_eq!(shown.generation, 2);
     assert!(shown.document.contains("hostname: cp2") && !shown.document.contains("PRIVATE KEY"));
     let history = list_generations(&ledger).generations;
@@ -460,5 +460,23 @@ fn rejects_dropping_the_active_encryption_key_or_introducing_one_in_try_mode() {
             .as_ref()
             .map(|why| why.contains(expected.unwrap_or("no")));
         assert_eq!(matched, expected.map(|_| true), "{why:?}");
+    }
+}
+
+#[tokio::test]
+async fn chart_record_is_returned_only_on_request() {
+    let directory = tempfile::tempdir().unwrap();
+    let ledger = configured(directory.path());
+    let manifests = "\ncluster:\n  extraManifests:\n  - |\n    \
+        # Record of Helm chart a 1 present helm-chart-record:c2VjcmV0\n    \
+        {apiVersion: v1, kind: Namespace, metadata: {name: a}}\n";
+    let document = cluster()
+        .control_plane
+        .replacen("\ncluster:\n", manifests, 1);
+    let outcome = apply_as_alice(&ledger, request(&document)).await.unwrap();
+    let shown = |records| get_redacted_config(&ledger, 0, records).unwrap().document;
+    assert!(shown(true).contains("helm-chart-record:c2VjcmV0"));
+    for text in [shown(false), outcome.response.diff] {
+        assert!(text.contains("a 1 present <redacted>\n"), "{text}");
     }
 }
