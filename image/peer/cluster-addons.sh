@@ -151,7 +151,11 @@ push)
         built=$(result_of "$addon")
         [ -d "$built" ] || die "$addon is not built: run $0 build $addon"
         cp -r "$built/files/." "$2/"
-        for image in "$built"/images/*; do push "$(cat "$image/name")" "$image/config.json" "$image/layer.tar"; done
+        for image in "$built"/images/*; do
+            # An emulated machine decompresses faster than it verifies a download. containerd detects the compression.
+            zstd -qf -3 "$image/layer.tar" -o "$work/layer.zst"
+            push "$(cat "$image/name")" "$image/config.json" "$work/layer.zst"
+        done
     done
     ;;
 *) die "usage: $0 build NAME... | push FOLDER NAME... REGISTRY" ;;

@@ -55,13 +55,13 @@ static TWO_NODES: RoutedStage = RoutedStage {
     steps: add_worker,
 };
 static SERVICES: RoutedStage = RoutedStage {
-    name: "addons-3",
+    name: "addons-4",
     topology: &ALL_ADDONS,
     after: Some(&TWO_NODES),
     steps: add_metallb_and_metrics_server,
 };
 static DATABASE: RoutedStage = RoutedStage {
-    name: "addons-4",
+    name: "addons-5",
     topology: &ALL_ADDONS,
     after: Some(&SERVICES),
     steps: add_database,
@@ -78,19 +78,30 @@ fn stage_2_cilium_connects_nodes_in_two_subnets() -> anyhow::Result<()> {
 }
 
 #[test]
-fn stage_3_metallb_announces_an_address_and_metrics_server_responds() -> anyhow::Result<()> {
+fn stage_3_cilium_works_after_a_reboot() -> anyhow::Result<()> {
+    RoutedStage {
+        name: "addons-3",
+        topology: &CILIUM,
+        after: Some(&TWO_NODES),
+        steps: reboot_worker,
+    }
+    .run()
+}
+
+#[test]
+fn stage_4_metallb_announces_an_address_and_metrics_server_responds() -> anyhow::Result<()> {
     SERVICES.run_and_save()
 }
 
 #[test]
-fn stage_4_database_replicates_commits_from_outside() -> anyhow::Result<()> {
+fn stage_5_database_replicates_commits_from_outside() -> anyhow::Result<()> {
     DATABASE.run_and_save()
 }
 
 #[test]
-fn stage_5_reboot_moves_the_primary_and_loses_no_commit() -> anyhow::Result<()> {
+fn stage_6_reboot_moves_the_primary_and_loses_no_commit() -> anyhow::Result<()> {
     RoutedStage {
-        name: "addons-5",
+        name: "addons-6",
         topology: &ALL_ADDONS,
         after: Some(&DATABASE),
         steps: reboot_primary,
@@ -99,9 +110,9 @@ fn stage_5_reboot_moves_the_primary_and_loses_no_commit() -> anyhow::Result<()> 
 }
 
 #[test]
-fn stage_6_addons_work_after_all_cas_are_rotated() -> anyhow::Result<()> {
+fn stage_7_addons_work_after_all_cas_are_rotated() -> anyhow::Result<()> {
     RoutedStage {
-        name: "addons-6",
+        name: "addons-7",
         topology: &ALL_ADDONS,
         after: Some(&DATABASE),
         steps: rotate,
@@ -170,6 +181,16 @@ fn add_worker(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
             "2/2 reachable",
         )
         .map(drop)
+}
+
+fn reboot_worker(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
+    cluster.machinectl(&["reboot", "-n", "w1"])?;
+    let machine = cluster.machine("w1")?;
+    machine.console("w1 is serving the machine API", 1800)?;
+    // The plugin is older than this boot, so pods do not depend on the init container that installs it.
+    machine.sh("test /opt/cni/bin/cilium-cni -ot /run/systemd/system", 120)?;
+    cluster.machinectl(&["status", "--wait", "-n", "w1", "--timeout=1h"])?;
+    expect_connected_nodes(cluster)
 }
 
 /// Checks a pod address, Services by name in both directions, and a backend on the other node's host network.
