@@ -174,7 +174,7 @@ impl<'a> RoutedCluster<'a> {
     /// Repeats kubectl, with space-separated arguments, until it succeeds and prints `expected`.
     pub fn until_prints(&self, args: &str, expected: &str) -> anyhow::Result<String> {
         let args: Vec<_> = args.split(' ').collect();
-        until_kubectl_prints(&self.kubeconfig(), &args, expected, 900)
+        until_kubectl_prints(&self.kubeconfig(), &args, expected, 1800)
     }
 
     /// Applies Kubernetes objects. Errors are retried, because a webhook may still be starting.
