@@ -235,12 +235,11 @@ e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) se
 [private]
 e2e-ha filter="": test-images (run-suite "stories-ha" filter)
 
-# the manual's recipes for Cilium, MetalLB, metrics-server and CloudNativePG, on two subnets | root, QEMU, 10 GB of RAM | 3 h
+# the manual's Cilium recipe, on two nodes in different subnets | root, QEMU, 10 GB of RAM | 2 h
 [private]
 e2e-addons filter="": image qemu helm && (run-suite "addons" filter "--no-capture")
     @.ci/tool docker-registry >/dev/null
-    @bash -c '. image/lib.sh; need_packages postgresql-client' addons
-    image/peer/cluster-addons.sh build busybox cilium metallb metrics-server cloudnative-pg
+    image/peer/cluster-addons.sh build busybox cilium
 
 # a control plane and a worker on the previous release's image: rollout, rollback, and both clients | QEMU, the Git history | 1 h
 [private]

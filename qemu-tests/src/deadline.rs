@@ -56,7 +56,7 @@ impl Deadline {
 
     /// Like [`Self::new`], but without logging. Use it for one of many waits whose overall progress
     /// is reported elsewhere.
-    pub fn quiet(seconds: u64, what: impl Into<String>) -> Self {
+    pub(crate) fn quiet(seconds: u64, what: impl Into<String>) -> Self {
         let scaled = Duration::from_secs(seconds).mul_f64(slowdown_factor());
         Self {
             end: Instant::now() + scaled,

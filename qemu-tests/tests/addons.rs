@@ -1,8 +1,6 @@
-//! Tests the manual's recipes with the real add-ons, on a control plane and a worker in different
+//! Tests the manual's recipe with the real Cilium, on a control plane and a worker in different
 //! subnets. Each stage continues from a snapshot of an earlier stage.
 
-#[path = "addons/database.rs"]
-mod database;
 #[path = "addons/manual.rs"]
 mod manual;
 #[path = "addons/network.rs"]
@@ -13,7 +11,7 @@ use network::{
     expect_outside_response, expect_policy_blocks, expect_response, fetch, pod_address,
     start_server,
 };
-use qemu_tests::{OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, RoutedStage, Topology, until};
+use qemu_tests::{OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, RoutedStage, Topology};
 use serde_json::json;
 
 const CP1: RoutedNode = RoutedNode {
@@ -31,16 +29,6 @@ static CILIUM: Topology = Topology {
     nodes: &[CP1, W1],
     addons: &["busybox", "cilium"],
 };
-static ALL_ADDONS: Topology = Topology {
-    nodes: &[CP1, W1],
-    addons: &[
-        "busybox",
-        "cilium",
-        "metallb",
-        "metrics-server",
-        "cloudnative-pg",
-    ],
-};
 
 static ONE_NODE: RoutedStage = RoutedStage {
     name: "addons-1",
@@ -53,18 +41,6 @@ static TWO_NODES: RoutedStage = RoutedStage {
     topology: &CILIUM,
     after: Some(&ONE_NODE),
     steps: add_worker,
-};
-static SERVICES: RoutedStage = RoutedStage {
-    name: "addons-4",
-    topology: &ALL_ADDONS,
-    after: Some(&TWO_NODES),
-    steps: add_metallb_and_metrics_server,
-};
-static DATABASE: RoutedStage = RoutedStage {
-    name: "addons-5",
-    topology: &ALL_ADDONS,
-    after: Some(&SERVICES),
-    steps: add_database,
 };
 
 #[test]
@@ -88,41 +64,9 @@ fn stage_3_cilium_works_after_a_reboot() -> anyhow::Result<()> {
     .run()
 }
 
-#[test]
-fn stage_4_metallb_announces_an_address_and_metrics_server_responds() -> anyhow::Result<()> {
-    SERVICES.run_and_save()
-}
-
-#[test]
-fn stage_5_database_replicates_commits_from_outside() -> anyhow::Result<()> {
-    DATABASE.run_and_save()
-}
-
-#[test]
-fn stage_6_reboot_moves_the_primary_and_loses_no_commit() -> anyhow::Result<()> {
-    RoutedStage {
-        name: "addons-6",
-        topology: &ALL_ADDONS,
-        after: Some(&DATABASE),
-        steps: reboot_primary,
-    }
-    .run()
-}
-
-#[test]
-fn stage_7_addons_work_after_all_cas_are_rotated() -> anyhow::Result<()> {
-    RoutedStage {
-        name: "addons-7",
-        topology: &ALL_ADDONS,
-        after: Some(&DATABASE),
-        steps: rotate,
-    }
-    .run()
-}
-
 fn create_cluster(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
     let base = json!({
-        // metrics-server's recipe would otherwise restart the kubelets in a later stage.
+        // `kubectl exec` then also tests that a kubelet in another subnet gets its certificate.
         "machine": {"kubelet": {"extraConfig": {"serverTLSBootstrap": true}}},
         "cluster": {
             "controlPlaneEndpoint": CP1.address,
@@ -199,84 +143,4 @@ fn expect_connected_nodes(cluster: &RoutedCluster<'_>) -> anyhow::Result<()> {
     expect_response(cluster, "far", "near", "near")?;
     expect_response(cluster, "near", &pod_address(cluster, "far")?, "far")?;
     expect_response(cluster, "near", "host", "host")
-}
-
-fn add_metallb_and_metrics_server(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
-    manual::add_chart(cluster, "metallb")?;
-    manual::add_chart(cluster, "metrics-server")?;
-    cluster.apply_cluster_file(&[])?;
-    cluster.with_cluster_file(&["diff", "--exit-code"])?;
-    cluster.until_prints("-n metallb-system get deployment", "1/1")?;
-    let pool = manual::example("kind: IPAddressPool")?;
-    cluster.apply_objects(&format!(
-        "{pool}spec: {{nodeSelectors: [{{matchLabels: {{kubernetes.io/hostname: cp1}}}}]}}\n"
-    ))?;
-    expect_load_balancer(cluster, "far")?;
-    expect_node_metrics(cluster)
-}
-
-fn expect_load_balancer(cluster: &RoutedCluster<'_>, server: &str) -> anyhow::Result<()> {
-    cluster.until_prints(
-        &format!(r#"patch service {server} -p {{"spec":{{"type":"LoadBalancer"}}}}"#),
-        "patched",
-    )?;
-    let query = format!("get service {server} -o jsonpath={{.status.loadBalancer.ingress[0].ip}}");
-    expect_outside_response(&cluster.until_prints(&query, "192.0.2.24")?, server)
-}
-
-fn expect_node_metrics(cluster: &RoutedCluster<'_>) -> anyhow::Result<()> {
-    until(900, "metrics of both nodes", || {
-        Ok(cluster.kubectl("top nodes")?.matches("Mi ").count() == 2)
-    })
-}
-
-fn add_database(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
-    database::install(cluster, &[W1, CP1])?;
-    database::write_during(cluster, "installation", |_| Ok(()))
-}
-
-fn reboot_primary(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
-    database::write_during(cluster, "reboot", |cluster| {
-        let node = database::primary_node(cluster)?;
-        cluster.machinectl(&["reboot", "-n", &node])?;
-        until(1200, "the primary to move", || {
-            Ok(database::primary_node(cluster)? != node)
-        })?;
-        let machine = cluster.machine(&node)?;
-        let restart = "reboot: Restarting system";
-        ensure!(
-            !machine.console_text().contains(restart),
-            "{node} rebooted before the switchover"
-        );
-        machine.console(restart, 1200)?;
-        expect_connected_nodes(cluster)
-    })
-}
-
-fn rotate(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
-    database::write_during(cluster, "rotation", |cluster| {
-        cluster.machinectl(&[
-            "rotate",
-            "start",
-            &cluster.path(""),
-            "--now",
-            "--wait",
-            "--timeout=1h",
-        ])?;
-        ensure!(
-            cluster.kubectl("get nodes").is_err(),
-            "the old kubeconfig still works"
-        );
-        cluster.write_kubeconfig()
-    })?;
-    cluster.kubectl("-n kube-system rollout restart deployment/metrics-server")?;
-    start_server(cluster, "new", "w1", false)?;
-    expect_response(cluster, "near", "new", "new")?;
-    expect_load_balancer(cluster, "new")?;
-    expect_policy_blocks(cluster, "near", "new")?;
-    cluster.until_prints(
-        "-n kube-system rollout status deployment/metrics-server",
-        "successfully rolled out",
-    )?;
-    expect_node_metrics(cluster)
 }

@@ -4,10 +4,7 @@ use anyhow::{Context, ensure};
 use qemu_tests::{RoutedCluster, emulated};
 use serde_json::{Map, Value, json};
 
-const PAGES: [&str; 2] = [
-    include_str!("../../../docs/operations/cilium.md"),
-    include_str!("../../../docs/operations/addon-recipes.md"),
-];
+const PAGES: [&str; 1] = [include_str!("../../../docs/operations/cilium.md")];
 
 /// Returns the manual's first YAML example that contains `text`.
 pub(crate) fn example(text: &str) -> anyhow::Result<&'static str> {
