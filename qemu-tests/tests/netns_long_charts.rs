@@ -29,7 +29,7 @@ const SETTINGS: &str =
     "-n apps get configmap settings --ignore-not-found -o jsonpath={.data.host},{.data.token}";
 
 fn bootstrapped(test_name: &str) -> anyhow::Result<(Cluster, Repository)> {
-    let mut cluster = Cluster::with_workers(test_name, DOUBLE, &["cp1", "cp2"], &[])?;
+    let mut cluster = Cluster::new(test_name, DOUBLE, &["cp1", "cp2"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
