@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 
 use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
+pub(crate) use lead::QUERY_TIMEOUT;
 use lead::RolloutLeaderState;
 use trust::RolloutRecordVerifier;
 

@@ -16,6 +16,7 @@ pub mod enrolment;
 mod etcd;
 mod events;
 mod extensions;
+mod gates;
 mod key_rotation;
 mod kubeconfig;
 mod limited;

@@ -1,6 +1,7 @@
 //! Tests the API of a configured machine over real TLS.
 
 mod extensions;
+mod gates;
 mod key_rotation;
 mod limits;
 mod minors;

@@ -25,7 +25,7 @@ const NODE_LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timeout for listing the nodes and for reading the gates. A pass must end well before another
 /// control plane would take over as leader.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timeout for the gate of a key rotation's pass. It exceeds the timeout for one machine, so
 /// that an unreachable machine is named.

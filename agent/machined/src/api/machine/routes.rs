@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machined_proto::v1::extension_service_server::ExtensionServiceServer;
+use machined_proto::v1::gate_service_server::GateServiceServer;
 use machined_proto::v1::host_service_server::HostServiceServer;
 use machined_proto::v1::key_rotation_service_server::KeyRotationServiceServer;
 use machined_proto::v1::machine_service_server::MachineServiceServer;
@@ -18,6 +19,7 @@ use super::digest_mask::DigestMasker;
 use crate::api::authz::{CallerRole, RequiredAccess, required_access};
 use crate::api::budget::{KeyedRateLimiter, RateLimit};
 use crate::api::extensions::ExtensionApi;
+use crate::api::gates::GateApi;
 use crate::api::key_rotation::KeyRotationApi;
 use crate::api::limited::MessageSizeLimitRouter;
 use crate::api::raid::RaidApi;
@@ -40,8 +42,8 @@ const SIGNING_RATE: RateLimit = RateLimit {
     refill_interval: Duration::from_secs(600),
 };
 
-/// Builds the routes of a configured machine: the machine, host, rollout, RAID, key rotation and extension services,
-/// metrics, health and reflection.
+/// Builds the routes of a configured machine: the machine, host, rollout, gate, RAID, key rotation and extension
+/// services, metrics, health and reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board), Arc::clone(&parts.ledger));
@@ -55,6 +57,8 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         large: rollouts.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
         needs_large_limit: is_admin_call,
     };
+    let gates = GateServiceServer::new(GateApi(parts.rollouts.clone()))
+        .max_decoding_message_size(machined_proto::MESSAGE_LIMIT);
     let raid = RaidServiceServer::new(RaidApi(parts.clone()))
         .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let keys = KeyRotationServiceServer::new(KeyRotationApi(parts.clone()));
@@ -99,6 +103,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .add_service(machine)
         .add_service(host)
         .add_service(rollouts)
+        .add_service(gates)
         .add_service(raid)
         .add_service(keys)
         .add_service(extensions)
@@ -109,6 +114,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .with_service_name("machine.v1.MachineService")
         .with_service_name("machine.v1.HostService")
         .with_service_name("machine.v1.RolloutService")
+        .with_service_name("machine.v1.GateService")
         .with_service_name("machine.v1.RaidService")
         .with_service_name("machine.v1.KeyRotationService")
         .with_service_name("machine.v1.ExtensionService")
