@@ -447,3 +447,43 @@ fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()
     cluster.done();
     Ok(())
 }
+
+#[test]
+fn closed_gate_holds_a_reboot_until_it_opens() -> anyhow::Result<()> {
+    const SAN: &str = "certSANs: [old.example], ";
+    const ROLLOUT: &str =
+        "rollout: {waitFor: ['configmaps/storage -n default .data.state=healthy']}\n";
+    let mut cluster = Cluster::new("netns-cluster-file-gate", DOUBLE, &["cp1"])?;
+    let repo = cluster.repository(SecretsFormat::Sops)?;
+    let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
+    let (only_cp1, _) = text.split_once("  cp2:").context("the file lacks cp2")?;
+    put(&repo.path("cluster.yaml"), &format!("{only_cp1}{ROLLOUT}"))?;
+    repo.edit("extraArgs", &format!("{SAN}extraArgs"))?;
+    cluster.power_on(&["cp1"])?;
+    repo.expect("apply --bootstrap --yes", 0, 600)?;
+    cluster.fetch_kubeconfig("cp1")?;
+
+    // A removed name stays in the API server's certificate until a reboot.
+    repo.edit(SAN, "")?;
+    contains(&repo.expect("apply --yes", 0, 300)?, "needs a reboot")?;
+    let held = repo.expect("apply --yes --reboot --timeout 10s", 1, 120)?;
+    contains(&held, "no matching object exists")?;
+    contains(&held, "reboot -n cp1")?;
+
+    cluster.until_kubectl("-n default create configmap storage --from-literal=state=degraded")?;
+    let mut is_open = false;
+    let output = repo.run_while("apply --yes --reboot", 600, |stderr| {
+        ensure!(is_open || !stderr.contains("reboot: requested"), "{stderr}");
+        if !is_open && stderr.contains("gates: closed: configmaps/storage") {
+            cluster.until_kubectl(
+                r#"-n default patch configmap storage -p {"data":{"state":"healthy"}}"#,
+            )?;
+            is_open = true;
+        }
+        cluster.complete_pending_reboots().map(|()| true)
+    })?;
+    ensure!(is_open && output.code == 0, "{}", output.stderr);
+    contains(&output.stderr, "reboot: requested")?;
+    cluster.done();
+    Ok(())
+}

@@ -14,6 +14,7 @@ use machine_pki::CertificateFacts;
 use machined_proto::MESSAGE_LIMIT;
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::extension_service_client::ExtensionServiceClient;
+use machined_proto::v1::gate_service_client::GateServiceClient;
 use machined_proto::v1::host_service_client::HostServiceClient;
 use machined_proto::v1::key_rotation_service_client::KeyRotationServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -209,6 +210,11 @@ impl ApiConnection {
     /// Returns a gRPC client for the cluster's rollout service.
     pub fn rollout_client(&self) -> RolloutServiceClient<Channel> {
         RolloutServiceClient::new(self.channel.clone())
+    }
+
+    /// Returns a gRPC client for the service that evaluates rollout gates.
+    pub fn gate_client(&self) -> GateServiceClient<Channel> {
+        GateServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the key rotation service.

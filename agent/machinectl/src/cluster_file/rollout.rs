@@ -5,7 +5,7 @@ use machine_config::cluster_file::{ClusterFileProblem, RolloutOption};
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 use super::options::time_zone_error;
-use crate::args::{RolloutOptionArgs, parse_gate};
+use crate::args::{DrainArgs, RolloutOptionArgs, parse_gate};
 use crate::time::{parse_duration, parse_timeout};
 
 /// The values of the `rollout` section, with defaults for omitted fields.
@@ -30,6 +30,16 @@ impl RolloutSection {
             }
         }
         section
+    }
+
+    /// Returns the drain timeouts for a reboot or reset. The budget timeout is always set, so that
+    /// the drain timeout is never a hard limit.
+    pub fn drain_args(&self) -> DrainArgs {
+        DrainArgs {
+            drain_timeout: Some(self.options.drain_timeout),
+            budget_timeout: Some(self.options.budget_timeout),
+            max_grace_period: self.options.max_grace_period,
+        }
     }
 
     /// Sets a field, or appends to it if the field is a list.
@@ -63,6 +73,26 @@ mod tests {
         let command = clap::Command::new("start").no_binary_name(true);
         let matches = RolloutOptionArgs::augment_args(command).try_get_matches_from(flags);
         RolloutOptionArgs::from_arg_matches(&matches.ok()?).ok()
+    }
+
+    #[test]
+    fn drain_uses_the_files_timeouts_and_never_has_a_hard_limit() {
+        for (field, expected) in [
+            ("pause", (60, 600, 0)),
+            ("drainTimeout", (420, 600, 0)),
+            ("budgetTimeout", (60, 420, 0)),
+            ("maxGracePeriod", (60, 600, 420)),
+        ] {
+            let mut section = RolloutSection::default();
+            section.set(field, "7m").unwrap();
+            let drain = section.drain_args();
+            let seconds = (
+                drain.drain_timeout_seconds(),
+                drain.disruption_budget_timeout_seconds(),
+                drain.max_grace_seconds(),
+            );
+            assert_eq!(seconds, expected, "{field}");
+        }
     }
 
     #[test]

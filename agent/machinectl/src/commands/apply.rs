@@ -14,6 +14,7 @@ mod execute;
 mod extensions;
 mod installer;
 mod observed;
+mod pacing;
 mod plan;
 mod report;
 mod restarts;

@@ -8,7 +8,7 @@ use machined_proto::v1::{
 };
 
 use super::{drain, extension};
-use crate::args::{DrainAndForceArgs, GlobalArgs, RebootArgs, ShutdownArgs};
+use crate::args::{DrainAndForceArgs, DrainArgs, GlobalArgs, RebootArgs, ShutdownArgs};
 use crate::client::ApiConnection;
 use crate::command;
 use crate::failure::Failure;
@@ -57,10 +57,14 @@ pub(super) async fn reboot(common: &GlobalArgs, args: RebootArgs) -> Result<(), 
     report_rolling_reboot(session, args, done.await, went_down.get())
 }
 
-/// Drains and reboots one machine with the default timeouts, and waits until it is healthy again.
-pub(super) async fn reboot_and_wait(session: &Session, target: &Target) -> Result<(), Failure> {
+/// Drains and reboots one machine, and waits until it is healthy again.
+pub(super) async fn reboot_and_wait(
+    session: &Session,
+    target: &Target,
+    drain: DrainArgs,
+) -> Result<(), Failure> {
     let args = DrainAndForceArgs {
-        drain: crate::args::DrainArgs::default(),
+        drain,
         force: false,
     };
     let timeout = args.drain.total_wait_timeout(None, REBOOT_TIMEOUT);

@@ -76,11 +76,12 @@ pub(super) async fn run(common: &GlobalArgs, args: ResetArgs) -> Result<(), Fail
 pub(super) async fn check_default_reset(
     session: &Session,
     target: &Target,
+    drain: DrainArgs,
 ) -> Result<ResetRequest, Failure> {
-    let drain = DrainArgs::default();
     let mut request = ResetRequest {
         drain_seconds: drain.drain_timeout_seconds(),
         budget_seconds: drain.disruption_budget_timeout_seconds(),
+        max_grace_seconds: drain.max_grace_seconds(),
         scope: ResetScope::Etcd.into(),
         ..ResetRequest::default()
     };
@@ -94,8 +95,9 @@ pub(super) async fn reset_with_default_timeout(
     session: &Session,
     target: &Target,
     request: &ResetRequest,
+    drain: DrainArgs,
 ) -> Result<(), Failure> {
-    let timeout = DrainArgs::default().total_wait_timeout(None, RESET_TIMEOUT);
+    let timeout = drain.total_wait_timeout(None, RESET_TIMEOUT);
     reset_and_delete_node(session, &[], target, request, timeout).await
 }
 

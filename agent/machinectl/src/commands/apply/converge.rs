@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::execute::Executor;
 use super::observed::Survey;
+use super::pacing::Pacing;
 use super::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
 use super::{ManagedCluster, confirmation, report};
 use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
@@ -34,6 +35,7 @@ pub(in crate::commands) async fn apply(
         args: &args,
         unresponsive: BTreeSet::new(),
         counts: BTreeMap::new(),
+        pacing: Pacing::default(),
         completed: Vec::new(),
     };
     let (survey, plan) = run.survey_and_plan().await?;
@@ -64,6 +66,7 @@ struct Run<'a> {
     unresponsive: BTreeSet<String>,
     /// How often each step has been started.
     counts: BTreeMap<StepKey, usize>,
+    pacing: Pacing,
     completed: Vec<Value>,
 }
 
@@ -100,6 +103,7 @@ impl Run<'_> {
                 args: self.args,
                 survey: &survey,
                 plan: &plan,
+                pacing: &mut self.pacing,
                 completed: Vec::new(),
             };
             let result = Box::pin(executor.run_phase(steps)).await;

@@ -8,6 +8,7 @@ use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRequest};
 
 use super::observed::{Survey, SurveyedMachine};
+use super::pacing::Pacing;
 use super::plan::{Action, Plan, RolloutTarget, Step};
 use super::{ManagedCluster, compare, report};
 use crate::args::{
@@ -33,6 +34,7 @@ pub(super) struct Executor<'a> {
     pub(super) args: &'a ApplyClusterArgs,
     pub(super) survey: &'a Survey,
     pub(super) plan: &'a Plan,
+    pub(super) pacing: &'a mut Pacing,
     pub(super) completed: Vec<Step>,
 }
 
@@ -53,6 +55,7 @@ impl Executor<'_> {
                 }
                 failure
             })?;
+            self.pacing.record_completed(step.action);
             self.completed.push(step.clone());
         }
         Ok(())
@@ -75,6 +78,7 @@ impl Executor<'_> {
         };
         let (entry, machine) = self.find(name)?;
         let (session, target) = (&self.cluster.session, self.target(entry));
+        let drain = self.cluster.file.rollout.drain_args();
         match step.action {
             Action::RemoveEtcdMember => self.remove_etcd_member(name).await,
             Action::DeleteNode => self.delete_node(name).await,
@@ -97,7 +101,11 @@ impl Executor<'_> {
                     .await?;
                 self.wait_until_healthy(&target, 1).await
             }
-            Action::Reboot => Box::pin(power::reboot_and_wait(session, &target?)).await,
+            Action::Reboot => {
+                let target = &target?;
+                Box::pin(self.wait_for_pause_and_gates(name, "reboot")).await?;
+                Box::pin(power::reboot_and_wait(session, target, drain)).await
+            }
             Action::Reset => {
                 let target = &target?;
                 // The next survey finds the Node that an interrupted run's reset leaves behind.
@@ -111,9 +119,13 @@ impl Executor<'_> {
                     ))
                     .await;
                 }
-                let preflight = async || reset::check_default_reset(session, target).await;
+                Box::pin(self.wait_for_pause_and_gates(name, "reset")).await?;
+                let preflight = async || reset::check_default_reset(session, target, drain).await;
                 let request = Box::pin(retry(name, "reset", preflight)).await?;
-                Box::pin(reset::reset_with_default_timeout(session, target, &request)).await
+                Box::pin(reset::reset_with_default_timeout(
+                    session, target, &request, drain,
+                ))
+                .await
             }
             Action::Enrol | Action::StartRollout | Action::FollowRollout => Err(Failure::failed(
                 format!("the plan has a misplaced step for {name}; please report this as a bug"),

@@ -1,0 +1,216 @@
+//! Holds a reboot or reset until the cluster file's `rollout.pause` has passed and its
+//! `rollout.waitFor` gates are open.
+
+use std::time::Duration;
+
+use machined_proto::v1::{CheckGatesRequest, CheckGatesResponse};
+use tokio::time::Instant;
+
+use super::execute::Executor;
+use super::plan::Action;
+use crate::command;
+use crate::failure::{Failure, FailureKind};
+use crate::target::Target;
+use crate::time::format_duration;
+use crate::wait::{PollOutcome, ProgressPrinter};
+
+const GATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The completed steps of a run that affect the wait before its next reboot or reset.
+#[derive(Default)]
+pub(super) struct Pacing {
+    has_bootstrapped: bool,
+    last_reboot_or_reset: Option<Instant>,
+}
+
+impl Pacing {
+    pub(super) fn record_completed(&mut self, action: Action) {
+        match action {
+            Action::Bootstrap => self.has_bootstrapped = true,
+            Action::Reboot | Action::Reset => self.last_reboot_or_reset = Some(Instant::now()),
+            _ => {}
+        }
+    }
+
+    fn remaining_pause(&self, pause: Option<Duration>) -> Option<Duration> {
+        pause?.checked_sub(self.last_reboot_or_reset?.elapsed())
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum GateVerdict {
+    Open,
+    /// A gate is closed or cannot be evaluated, for this reason.
+    Closed(String),
+    /// Every control plane runs an agent without the `GateService`.
+    Unsupported,
+}
+
+impl Executor<'_> {
+    /// Waits until the machine may go down. `verb` is the machinectl command that skips this wait.
+    pub(super) async fn wait_for_pause_and_gates(
+        &self,
+        name: &str,
+        verb: &str,
+    ) -> Result<(), Failure> {
+        let options = &self.cluster.file.rollout.options;
+        let mut progress = ProgressPrinter::new(name);
+        // The pause comes first, because an application needs time to report a lost replica.
+        if let Some(pause) = self.pacing.remaining_pause(options.pause) {
+            progress.print_if_changed("pause", &format_duration(pause));
+            progress
+                .pause_between_polls("rollout.pause to pass", pause)
+                .await;
+        }
+        if options.wait_for.is_empty() {
+            return Ok(());
+        }
+        // A new cluster has no data to protect, and its applications may need this reboot to start.
+        if self.pacing.has_bootstrapped {
+            progress.print_if_changed("gates", "skipped, because this run created the cluster");
+            return Ok(());
+        }
+        let targets = self.gate_targets();
+        let poll = async || {
+            let query = async |target: &Target| self.query_gates(target).await;
+            match first_verdict(&targets, query).await {
+                Ok(GateVerdict::Closed(reason)) => PollOutcome::Pending {
+                    states: vec![("gates".to_owned(), format!("closed: {reason}"))],
+                    on_timeout: Ok(GateVerdict::Closed(reason)),
+                },
+                finished => PollOutcome::Finished(finished),
+            }
+        };
+        let verdict = progress
+            .poll_until_finished(
+                "the gates to open",
+                GATE_POLL_INTERVAL,
+                self.args.timeout,
+                poll,
+            )
+            .await?;
+        match verdict {
+            GateVerdict::Open => progress.print_if_changed("gates", "open"),
+            GateVerdict::Unsupported => {
+                crate::tell!(
+                    "warning: the {verb} of {name} does not wait for rollout.waitFor, because the control planes' agents are too old to check gates; upgrade the control planes"
+                );
+            }
+            GateVerdict::Closed(reason) => return Err(self.gate_timeout(name, verb, &reason)),
+        }
+        Ok(())
+    }
+
+    /// Returns the control planes that responded to the survey, or all control planes if none did.
+    fn gate_targets(&self) -> Vec<Target> {
+        let targets = self
+            .cluster
+            .configured_targets(&self.survey.machines, |machine| {
+                machine.role.is_control_plane()
+            });
+        if targets.is_empty() {
+            self.cluster.session.all_targets()
+        } else {
+            targets
+        }
+    }
+
+    async fn query_gates(&self, target: &Target) -> Result<CheckGatesResponse, Failure> {
+        let gates = &self.cluster.file.rollout.options.wait_for;
+        let gates = gates.iter().map(ToString::to_string).collect();
+        let link = self.cluster.connect_configured(target).await?;
+        let mut client = link.gate_client();
+        let call = client.check_gates(CheckGatesRequest { gates });
+        link.await_response("check the gates", call).await
+    }
+
+    fn gate_timeout(&self, name: &str, verb: &str, reason: &str) -> Failure {
+        let flags = self.cluster.file.rollout.drain_args().as_flags();
+        let bypass = command!("machinectl {} -n {}", verb, name);
+        Failure::failed(format!(
+            "the {verb} of {name} was not started, because a gate of rollout.waitFor is still closed after {}: {reason}",
+            format_duration(self.args.timeout)
+        ))
+        .with_next_step(format!(
+            "run machinectl apply again when the application has recovered; if the gate cannot open before this {verb}, skip the gates with: {bypass}{flags}"
+        ))
+    }
+}
+
+/// Returns the verdict of the first control plane that can evaluate the gates. Fails only if a
+/// control plane rejects the gates as invalid.
+async fn first_verdict<T>(
+    control_planes: &[T],
+    query: impl AsyncFn(&T) -> Result<CheckGatesResponse, Failure>,
+) -> Result<GateVerdict, Failure> {
+    let mut error = control_planes
+        .is_empty()
+        .then(|| "no control plane has an address".to_owned());
+    for control_plane in control_planes {
+        match Box::pin(query(control_plane)).await {
+            Ok(response) if response.open => return Ok(GateVerdict::Open),
+            Ok(response) => return Ok(GateVerdict::Closed(response.reason)),
+            Err(failure) if failure.unimplemented => {}
+            Err(failure) if failure.kind == FailureKind::Refused => {
+                return Err(failure.with_next_step("correct rollout.waitFor in the cluster file"));
+            }
+            Err(failure) => error = Some(failure.message),
+        }
+    }
+    Ok(error.map_or(GateVerdict::Unsupported, GateVerdict::Closed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn verdict(states: &str) -> Result<GateVerdict, FailureKind> {
+        let respond = |state: &str| match state {
+            "old" => Err(Failure {
+                unimplemented: true,
+                ..Failure::failed(state)
+            }),
+            "down" => Err(Failure::unreachable(state)),
+            "invalid" => Err(Failure::refused(state)),
+            _ => Ok(CheckGatesResponse {
+                open: state == "open",
+                reason: state.to_owned(),
+            }),
+        };
+        let responses: Vec<_> = states.split_whitespace().map(respond).collect();
+        let query = async |response: &Result<CheckGatesResponse, Failure>| response.clone();
+        first_verdict(&responses, query)
+            .await
+            .map_err(|failure| failure.kind)
+    }
+
+    #[tokio::test]
+    async fn unreadable_gates_are_closed_unless_every_agent_is_too_old() {
+        let closed = |reason: &str| Ok(GateVerdict::Closed(reason.to_owned()));
+        for (states, expected) in [
+            ("old down open", Ok(GateVerdict::Open)),
+            ("degraded open", closed("degraded")),
+            ("down old", closed("down")),
+            ("", closed("no control plane has an address")),
+            ("old old", Ok(GateVerdict::Unsupported)),
+            ("invalid", Err(FailureKind::Refused)),
+        ] {
+            assert_eq!(verdict(states).await, expected, "{states}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_counts_from_the_previous_reboot_or_reset() {
+        let (minute, mut pacing) = (Duration::from_secs(60), Pacing::default());
+        for (action, expected) in [
+            (Action::UpdateConfig, None),
+            (Action::Reboot, Some(minute * 4)),
+            (Action::Wait, Some(minute * 3)),
+            (Action::Reset, Some(minute * 4)),
+        ] {
+            pacing.record_completed(action);
+            tokio::time::advance(minute).await;
+            assert_eq!(pacing.remaining_pause(Some(minute * 5)), expected);
+        }
+    }
+}
