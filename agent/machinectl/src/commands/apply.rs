@@ -154,11 +154,14 @@ impl ManagedCluster {
     }
 
     fn goal(&self, args: &ClusterPlanArgs, can_read_codes: bool) -> Goal {
+        let options = &self.file.rollout.options;
         Goal {
             release: self.file.release_version,
             kubernetes_minor: self.file.kubernetes_minor,
             etcd_minor: self.file.rollout.etcd_minor,
-            except: self.file.rollout.options.except.iter().cloned().collect(),
+            except: options.except.iter().cloned().collect(),
+            gates: options.wait_for.iter().map(ToString::to_string).collect(),
+            has_maintenance_windows: !options.hours.is_empty(),
             selected: self.selected.clone(),
             bootstrap: args.bootstrap,
             replace: args.replace.iter().cloned().collect(),

@@ -1,5 +1,7 @@
 //! The observed state of a cluster, which `survey` collects and `plan` evaluates.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use machine_config::cluster_file::{FieldChange, MachineState};
 use machine_config::{Role, RotationScope};
@@ -21,6 +23,8 @@ pub(super) struct Survey {
     pub(super) members: Result<Vec<EtcdMember>, String>,
     /// The phase of the cluster's latest rollout.
     pub(super) rollout: Option<RolloutPhase>,
+    /// The gates of the latest rollout, unless that rollout is a key rotation.
+    pub(super) upgrade_gates: Option<BTreeSet<String>>,
     /// The `kubernetesVersion` for new machines, if the cluster runs an older one than the file's.
     pub(super) version_for_new_machines: Option<String>,
 }

@@ -5,6 +5,7 @@ mod data_loss;
 mod extensions;
 mod guards;
 mod outdated_files;
+mod rollout_warnings;
 #[cfg(test)]
 mod tests;
 mod unhealthy;
@@ -29,6 +30,9 @@ pub(super) struct Goal {
     pub(super) etcd_minor: Option<u16>,
     /// The workers that rollouts leave out.
     pub(super) except: BTreeSet<String>,
+    /// The gates of `rollout.waitFor`.
+    pub(super) gates: BTreeSet<String>,
+    pub(super) has_maintenance_windows: bool,
     /// The machines that `-n` selects. `None` selects all machines.
     pub(super) selected: Option<BTreeSet<String>>,
     pub(super) bootstrap: bool,
@@ -192,6 +196,8 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.check_endpoint();
     planner.check_previous_endpoint();
     planner.check_installations();
+    planner.warn_about_changed_gates();
+    planner.warn_about_ignored_windows();
     let mut plan = planner.plan;
     // Machines reboot during a rollout, so the rest is evaluated only after the rollout.
     if plan

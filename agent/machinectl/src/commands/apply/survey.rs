@@ -60,9 +60,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     let rollout = query_any(cluster, &machines, is_api_server, async |link| {
         let mut client = link.rollout_client();
         let call = client.get_rollout(GetRolloutRequest {});
-        Ok(RolloutPhase::parse(
-            &link.await_response("rollout", call).await?.state,
-        ))
+        link.await_response("rollout", call).await
     });
     let runs_etcd = |machine: &SurveyedMachine| {
         let config = cluster.file.configs.summary(&machine.name);
@@ -75,6 +73,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     });
     let (nodes, rollout, members) =
         Box::pin(futures_util::future::join3(nodes, rollout, members)).await;
+    let rollout = rollout.ok();
     let has_own_etcd = machines.iter().any(runs_etcd);
     let mut survey = Survey {
         machines,
@@ -84,7 +83,13 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
         } else {
             Ok(Vec::new())
         },
-        rollout: rollout.ok().flatten(),
+        rollout: rollout
+            .as_ref()
+            .and_then(|latest| RolloutPhase::parse(&latest.state)),
+        upgrade_gates: rollout
+            .filter(|latest| !latest.rotates_keys)
+            .and_then(|latest| latest.options)
+            .map(|options| options.wait_for.into_iter().collect()),
         version_for_new_machines,
     };
 

@@ -3,6 +3,7 @@ use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 mod charts;
 mod mistakes;
+mod rollout_warnings;
 
 use super::*;
 use crate::commands::apply::observed::{ConfigDifference, ConfiguredMachine};
@@ -26,6 +27,7 @@ impl World {
                 nodes: Err("no API server".to_owned()),
                 members: Err("no etcd".to_owned()),
                 rollout: None,
+                upgrade_gates: None,
                 version_for_new_machines: None,
             },
         };
