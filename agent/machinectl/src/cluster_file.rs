@@ -6,6 +6,7 @@ mod charts;
 mod checks;
 mod configs;
 mod disk_reader;
+mod machine_warnings;
 mod options;
 mod rollout;
 
@@ -34,6 +35,7 @@ pub use checks::{MOVE_ENDPOINT_HINT, removed_machine_at};
 pub use configs::{ConfigSummary, MachineConfigs};
 pub use disk_reader::is_encrypted_file;
 use disk_reader::{DiskReader, ensure_regular_file};
+use machine_warnings::MachineWarnings;
 pub use rollout::RolloutSection;
 
 /// A valid cluster file, with its secrets and the config of every machine that is present.
@@ -53,6 +55,7 @@ pub struct ClusterFile {
     /// The machines that are removed or gone although they are the Kubernetes API endpoint.
     pub removed_endpoints: BTreeSet<String>,
     config_warnings: BTreeSet<String>,
+    machine_warnings: MachineWarnings,
 }
 
 impl std::fmt::Debug for ClusterFile {
@@ -168,6 +171,7 @@ impl ClusterFile {
             rollout,
             removed_endpoints: checks.removed_endpoints,
             config_warnings: checks.warnings,
+            machine_warnings: checks.machine_warnings,
             configs: MachineConfigs {
                 definition: Arc::clone(&definition),
                 cluster_id: cluster_id.clone(),
@@ -233,6 +237,7 @@ impl ClusterFile {
     /// Returns warnings about settings that are valid but probably unintended, each once.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.config_warnings.clone();
+        warnings.extend(self.machine_warnings.lines());
         warnings.extend(self.definition.warnings(&self.default_cluster_id));
         warnings.extend(options::split_window_warnings(&self.definition));
         warnings.extend(options::missing_reference_warnings(

@@ -207,3 +207,29 @@ fn renamed_object_or_key_warns_about_the_new_password() {
     assert_eq!(warning(config_map("old: RANDOM, new: xRANDOM")), None);
     assert_eq!(warning(config_map("new: kept")), None);
 }
+
+#[test]
+fn config_warnings_follow_the_rendered_charts_and_appear_once() {
+    let text = "apiVersion: machined/v1\nkind: Cluster\nname: home\n\
+        config: {cluster: {virtualIP: 192.0.2.10, kubernetesVersion: v1.37, allowSchedulingOnControlPlanes: true}}\n\
+        machines: {cp1: {role: controlplane, address: 192.0.2.11}, cp2: {role: controlplane, address: 192.0.2.12}}\n\
+        charts: {demo: {chart: ./demo}}\n";
+    let mut file =
+        ClusterFile::without_secrets(Path::new("cluster.yaml"), text.as_bytes()).unwrap();
+    let without_charts = file.warnings().len();
+    for (data, added) in [
+        ("a: metallb.io", 1),
+        ("a: metallb.io, password: RANDOM", 1),
+        ("a: metallb.io --ignore-exclude-lb", 0),
+    ] {
+        let content = render(&config_map(data), "hunter2", None);
+        let chart = Chart::encode("demo", 1, false, &content).unwrap();
+        file.set_charts(&[&chart]).unwrap();
+        let warnings = file.warnings();
+        assert_eq!(warnings.len(), without_charts + added, "{warnings:?}");
+        let shown = warnings.join("\n");
+        let expected = "cp1, cp2: control planes run workloads, but MetalLB";
+        assert_eq!(shown.matches(expected).count(), added, "{shown}");
+        assert!(!shown.contains("hunter2"));
+    }
+}

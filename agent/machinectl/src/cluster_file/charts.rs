@@ -83,7 +83,8 @@ impl ClusterFile {
         conflicts::builtin_warning(chart, &self.configs.get(&first.name)?.config)
     }
 
-    /// Puts the charts in the control planes' configs, and validates those configs again.
+    /// Puts the charts in the control planes' configs, validates those configs again, and updates
+    /// their warnings.
     pub(crate) fn set_charts(&mut self, charts: &[&Chart]) -> Result<(), InvalidFile> {
         let Some(last) = self.wanted_charts().last() else {
             return Ok(());
@@ -100,6 +101,7 @@ impl ClusterFile {
         let size: usize = manifests.iter().map(|text| text.expose().len()).sum();
         let (definition, id) = (&self.definition, &self.default_cluster_id);
         let invalid = |problems| invalid_file(&self.path, problems);
+        let mut warnings = Vec::new();
         for machine in definition
             .present_machines()
             .filter(|machine| machine.role.is_control_plane())
@@ -122,9 +124,14 @@ impl ClusterFile {
                     .with_hint("install large charts with Helm or a GitOps controller");
                 return Err(invalid(vec![last.problem(error)]));
             }
-            definition
+            let rendered = definition
                 .render_with_charts(machine, id, None, &manifests)
                 .map_err(invalid)?;
+            // These warnings quote no manifest, so they cannot show a chart's generated secrets.
+            warnings.push((&machine.name, machine_config::warnings(&rendered.config)));
+        }
+        for (name, found) in warnings {
+            self.machine_warnings.set(name, found);
         }
         self.configs.set_chart_manifests(manifests);
         Ok(())

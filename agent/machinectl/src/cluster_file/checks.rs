@@ -1,6 +1,6 @@
 //! Checks the machines of a cluster file against each other, one config at a time.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use machine_config::cluster_file::{
@@ -9,10 +9,8 @@ use machine_config::cluster_file::{
 use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
 
 use super::addresses::{self, MachineAddresses, normalize_host};
+use super::machine_warnings::MachineWarnings;
 use super::target_of;
-
-/// The most machine names that one warning lists.
-const MAX_LISTED_NAMES: usize = 5;
 
 #[derive(Default)]
 pub(super) struct ClusterChecks {
@@ -22,7 +20,7 @@ pub(super) struct ClusterChecks {
     pub(super) removed_endpoints: BTreeSet<String>,
     first_config: Option<MachineConfig>,
     machines: Vec<MachineAddresses>,
-    machines_by_warning: BTreeMap<String, Vec<String>>,
+    pub(super) machine_warnings: MachineWarnings,
     static_ip_owners: HashMap<IpAddr, String>,
     address_owners: HashMap<(String, u16), String>,
     etcd_members: usize,
@@ -57,12 +55,8 @@ impl ClusterChecks {
                 machine.location
             ));
         }
-        for warning in machine_config::warnings(config) {
-            self.machines_by_warning
-                .entry(warning)
-                .or_default()
-                .push(name.clone());
-        }
+        self.machine_warnings
+            .set(name, machine_config::warnings(config));
         self.etcd_members += usize::from(config.has_etcd_member());
         self.machines.push(addresses_of(machine, Some(config)));
         self.warnings.extend(rendered.warnings);
@@ -78,11 +72,8 @@ impl ClusterChecks {
             return;
         };
         let (machines, warnings) = (&self.machines, &mut self.warnings);
-        for (warning, names) in &self.machines_by_warning {
-            warnings.insert(format!("{}: {warning}", list_names(names)));
-        }
         let members = machine_config::etcd_member_count_warning(self.etcd_members);
-        warnings.extend(members.filter(|text| !self.machines_by_warning.contains_key(text)));
+        warnings.extend(members.filter(|text| !self.machine_warnings.contains(text)));
         let nodes = machines.iter().filter(|one| one.role.is_kubernetes_node());
         for problem in addresses::subnet_problems(config, machines, nodes.count()) {
             warnings.insert(format!(
@@ -198,14 +189,5 @@ fn addresses_of(machine: &MachineEntry, config: Option<&MachineConfig>) -> Machi
         ips,
         host: target.map(|target| normalize_host(&target.host)),
         location: Some(machine.location.clone()),
-    }
-}
-
-fn list_names(names: &[String]) -> String {
-    match names.split_at_checked(MAX_LISTED_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => {
-            format!("{} and {} more", first.join(", "), rest.len())
-        }
-        _ => names.join(", "),
     }
 }

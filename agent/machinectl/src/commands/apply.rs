@@ -78,6 +78,8 @@ struct ManagedCluster {
     old_addresses: HashMap<String, Target>,
     extensions: Delivery,
     charts: charts::RenderedCharts,
+    /// The cluster file's warnings, which change when its charts are rendered.
+    file_warnings: Vec<String>,
     warnings: Vec<String>,
 }
 
@@ -125,7 +127,7 @@ impl ManagedCluster {
         let nodes = nodes.map(|target| target.to_context_node()).collect();
         let name = &file.definition.name;
         let context = identity::new_context_with_client_cert(name, nodes, &file.secrets, &client)?;
-        let mut warnings = file.warnings();
+        let mut warnings = Vec::new();
         let secrets_path = source.secrets.as_ref().or(file.definition.secrets.as_ref());
         let next_secrets =
             secrets_path.map(|path| super::rotate::signing_keys::next_secrets_path(path));
@@ -148,6 +150,7 @@ impl ManagedCluster {
             ),
             extensions: extensions::open_files(&file)?,
             charts,
+            file_warnings: file.warnings(),
             warnings,
             file,
         })
@@ -183,6 +186,10 @@ impl ManagedCluster {
                 .map(|file| (file.build.name.clone(), file.build.level.clone()))
                 .collect(),
         }
+    }
+
+    fn all_warnings(&self) -> impl Iterator<Item = &String> {
+        self.file_warnings.iter().chain(&self.warnings)
     }
 
     fn is_selected(&self, name: &str) -> bool {

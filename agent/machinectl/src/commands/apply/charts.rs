@@ -158,6 +158,7 @@ impl ManagedCluster {
         for _ in 0..MAX_SURVEYS {
             let survey = survey::survey(self).await;
             if self.charts.update(&mut self.file, &survey)? {
+                self.file_warnings = self.file.warnings();
                 continue;
             }
             let mut plan = plan::plan(goal, &survey);

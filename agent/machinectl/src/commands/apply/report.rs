@@ -105,7 +105,7 @@ pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
         "blockers": plan.blockers,
         "skipped": plan.skipped,
         "unlisted": plan.unlisted,
-        "warnings": cluster.warnings.iter().chain(&plan.warnings).collect::<Vec<_>>(),
+        "warnings": cluster.all_warnings().chain(&plan.warnings).collect::<Vec<_>>(),
     })
 }
 
@@ -181,7 +181,7 @@ pub(super) fn to_text(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
         let _ = writeln!(text, "{}:\n{details}", names.join(", "));
     }
     let mut notes = String::new();
-    for warning in cluster.warnings.iter().chain(&plan.warnings) {
+    for warning in cluster.all_warnings().chain(&plan.warnings) {
         let _ = writeln!(notes, "warning: {warning}");
     }
     if !plan.unlisted.is_empty() {
