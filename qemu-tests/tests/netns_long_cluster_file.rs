@@ -466,7 +466,7 @@ fn closed_gate_holds_a_reboot_until_it_opens() -> anyhow::Result<()> {
     // A removed name stays in the API server's certificate until a reboot.
     repo.edit(SAN, "")?;
     contains(&repo.expect("apply --yes", 0, 300)?, "needs a reboot")?;
-    let held = repo.expect("apply --yes --reboot --timeout 10s", 1, 120)?;
+    let held = repo.expect("apply --yes --reboot --timeout 10s", 4, 120)?;
     contains(&held, "no matching object exists")?;
     contains(&held, "reboot -n cp1")?;
 

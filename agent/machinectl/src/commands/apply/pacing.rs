@@ -127,7 +127,7 @@ impl Executor<'_> {
     fn gate_timeout(&self, name: &str, verb: &str, reason: &str) -> Failure {
         let flags = self.cluster.file.rollout.drain_args().as_flags();
         let bypass = command!("machinectl {} -n {}", verb, name);
-        Failure::failed(format!(
+        Failure::unreachable(format!(
             "the {verb} of {name} was not started, because a gate of rollout.waitFor is still closed after {}: {reason}",
             format_duration(self.args.timeout)
         ))
