@@ -1,11 +1,11 @@
 #!/bin/bash
-# Builds container images of add-ons from their unchanged Go modules, for tests.
+# Builds Kubernetes add-ons from their unchanged Go modules, for tests.
 #
 #   cluster-addons.sh build NAME...                    builds the add-ons that are not cached
 #   cluster-addons.sh push FOLDER NAME... REGISTRY     copies upstream's charts and manifests to FOLDER, and pushes the
 #                                                      container images to the URL REGISTRY under upstream's names
 #
-# NAME is cilium or busybox. `push` downloads nothing, so it works without a network.
+# NAME is a key of `modules`. `push` downloads nothing, so it works without a network.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/../lib.sh"
@@ -13,8 +13,14 @@ here=$(dirname "$(readlink -f "$0")")
 
 declare -A modules=(
     [cilium]=github.com/cilium/cilium@v1.20.6
+    [cloudnative-pg]=github.com/cloudnative-pg/cloudnative-pg@v1.31.0
+    [kube-network-policies]=sigs.k8s.io/kube-network-policies@v1.2.0
+    [metallb]=go.universe.tf/metallb@v0.16.2
+    [metrics-server]=sigs.k8s.io/metrics-server@v0.9.2
     [busybox]=''
 )
+# The add-ons that need a newer Go than the image's components.
+declare -A toolchains=([kube-network-policies]=go1.27.0)
 
 mkdir -p "$cache_root/cluster-addons"
 work=$(mktemp -d "$cache_root/cluster-addons/.work.XXXXXX")
@@ -77,6 +83,51 @@ build_cilium() {
     cp -r --no-preserve=mode "$source/install/kubernetes/cilium" "$out/files/"
 }
 
+build_cloudnative-pg() {
+    local program
+    compile cmd/manager operator/manager_amd64 "-X github.com/cloudnative-pg/cloudnative-pg/pkg/versions.buildVersion=${version#v}"
+    ln -s operator/manager_amd64 "$root/manager"
+    finish_image "cloudnative-pg/cloudnative-pg:${version#v}" /manager 65532:65532
+    cat "$source/releases/cnpg-${version#v}.yaml" >"$out/files/cloudnative-pg.yaml"
+
+    from=$(debian_unpacked postgresql-17 libc-bin)
+    mkdir -p "$root"/{etc,usr/{bin,lib,share}}
+    cp -a "$from"/usr/lib/{postgresql,locale} "$root/usr/lib/"
+    cp -a "$from"/usr/share/{postgresql,zoneinfo} "$root/usr/share/"
+    # JIT compilation would add LLVM to the image.
+    rm -rf "$root"/usr/lib/postgresql/17/lib/{bitcode,llvmjit*}
+    for program in "$root"/usr/lib/postgresql/17/bin/*; do
+        libraries_of "$root" "$program"
+        ln -s "${program#"$root"}" "$root/usr/bin/"
+    done
+    add "$root" usr/bin/locale
+    add_busybox
+    echo 'postgres:x:26:26::/var/lib/postgresql:/bin/sh' >"$root/etc/passwd"
+    echo 'postgres:x:26:' >"$root/etc/group"
+    finish_image cloudnative-pg/postgresql:17 '' 26
+}
+
+build_kube-network-policies() {
+    compile cmd/kube-network-policies/standard usr/bin/netpol
+    finish_image "networking/kube-network-policies:$version"
+    cp -r --no-preserve=mode "$source/charts/kube-network-policies" "$out/files/"
+}
+
+build_metallb() {
+    local program
+    for program in controller speaker; do
+        compile "$program" "$program"
+        finish_image "metallb/$program:$version" "/$program"
+    done
+    cp -r --no-preserve=mode "$source/charts/metallb" "$out/files/"
+}
+
+build_metrics-server() {
+    compile cmd/metrics-server metrics-server "-X k8s.io/client-go/pkg/version.gitVersion=$version"
+    finish_image "metrics-server/metrics-server:$version" /metrics-server 65534
+    cp -r --no-preserve=mode "$source/charts/metrics-server" "$out/files/"
+}
+
 # result_of NAME: prints the add-on's cache directory, which changes with its version and its recipe.
 result_of() {
     [ -v "modules[$1]" ] || die "unknown add-on $1: choose from ${!modules[*]}"
@@ -85,6 +136,7 @@ result_of() {
 
 build() {
     local result version source
+    local -x GOTOOLCHAIN=${toolchains[$1]:-$GOTOOLCHAIN}
     result=$(result_of "$1")
     [ ! -d "$result" ] || return 0
     log "building $1 (the result is cached): up to 20 min on one CPU"
