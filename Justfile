@@ -241,6 +241,17 @@ e2e-addons filter="": image qemu helm && (run-suite "addons" filter "--no-captur
     @.ci/tool docker-registry >/dev/null
     image/peer/cluster-addons.sh build busybox cilium
 
+# PostgreSQL on three control planes, through an upgrade, a CA rotation and a power cut | root, QEMU, 16 GB of RAM | 7 h
+[private]
+e2e-database filter="": binaries qemu helm
+    @.ci/tool docker-registry >/dev/null
+    @bash -c '. image/lib.sh; need_packages postgresql-client' database
+    image/peer/cluster-addons.sh build busybox cloudnative-pg kube-network-policies metallb metrics-server
+    MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES=1.36 \
+        image/release.sh target/releases-database/0.0.1.release
+    image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.36 image/build.sh); \
+        just run-suite database {{ quote(filter) }} --no-capture "$image" "$PWD/target/releases-database"
+
 # a control plane and a worker on the previous release's image: rollout, rollback, and both clients | QEMU, the Git history | 1 h
 [private]
 e2e-previous-release: binaries qemu

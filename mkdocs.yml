@@ -69,6 +69,7 @@ nav:
           - operations/addons.md
           - operations/charts.md
           - operations/cilium.md
+          - operations/addon-recipes.md
           - operations/extensions.md
           - operations/build-extension.md
       - Upgrade:

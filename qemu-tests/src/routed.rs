@@ -14,10 +14,15 @@ pub use self::network::OUTSIDE_ADDRESS;
 use crate::qmp::Channel;
 use crate::vm::Resume;
 use crate::{
-    Image, Machine, Registry, Spec, TestDir, kubectl, machinectl, put, until_kubectl_prints,
+    Image, Machine, Registry, Server, Spec, TestDir, emulated, kubectl, machinectl, put,
+    until_kubectl_prints,
 };
 
 const REGISTRY_PORT: u16 = 5000;
+
+/// A kernel argument for emulated machines. A busy Go program wakes its monitor thread every 20 µs, and
+/// each wakeup costs QEMU two TLB flushes.
+const COARSE_TIMERS: &str = "highres=off";
 
 /// A machine of a [`Topology`].
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +42,8 @@ pub struct Topology {
     pub nodes: &'static [RoutedNode],
     /// Names for `image/peer/cluster-addons.sh`, which must have built the add-ons.
     pub addons: &'static [&'static str],
+    /// Whether the machines boot through UEFI firmware, which is slower but allows OS upgrades.
+    pub firmware: bool,
 }
 
 /// The running machines of a [`Topology`], with their registry and the operator's files.
@@ -118,7 +125,20 @@ impl<'a> RoutedCluster<'a> {
             "-o",
             &self.path(&format!("{name}.iso")),
         ])?;
+        self.power_on(name)
+    }
+
+    /// Boots a machine that is off.
+    pub fn power_on(&mut self, name: &str) -> anyhow::Result<()> {
         self.launch(name, None)
+    }
+
+    /// Cuts the power of a running machine.
+    pub fn cut_power(&mut self, name: &str) -> anyhow::Result<()> {
+        let machine = self.machines.remove(name);
+        machine
+            .map(Machine::cut_power)
+            .with_context(|| format!("{name} is not running"))
     }
 
     /// Returns a running machine.
@@ -230,6 +250,13 @@ impl<'a> RoutedCluster<'a> {
             name: name.to_owned(),
             tap: Some(name.to_owned()),
             extra_disk: Some(self.home().join(format!("{name}.iso"))),
+            server: self.topology.firmware.then(|| Server {
+                instruction_clock: true,
+                without_tpm: true,
+                virtio: true,
+                ..Server::default()
+            }),
+            append: if emulated() { COARSE_TIMERS } else { "" }.to_owned(),
             restarts: true,
             shell: true,
             ..Spec::default()

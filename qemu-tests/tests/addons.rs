@@ -1,10 +1,18 @@
-//! Tests the manual's recipe with the real Cilium, on a control plane and a worker in different
-//! subnets. Each stage continues from a snapshot of an earlier stage.
+//! Tests the manual's recipe with the real Cilium, in stages. This file runs Cilium on two nodes in different
+//! subnets, and `scenario` runs a database on three control planes. Each stage continues from a snapshot of an earlier stage.
 
+#[path = "addons/database.rs"]
+mod database;
 #[path = "addons/manual.rs"]
 mod manual;
 #[path = "addons/network.rs"]
 mod network;
+#[path = "addons/rollout.rs"]
+mod rollout;
+#[path = "addons/scenario.rs"]
+mod scenario;
+#[path = "addons/writer.rs"]
+mod writer;
 
 use anyhow::ensure;
 use network::{
@@ -28,6 +36,7 @@ const W1: RoutedNode = RoutedNode {
 static CILIUM: Topology = Topology {
     nodes: &[CP1, W1],
     addons: &["busybox", "cilium"],
+    firmware: false,
 };
 
 static ONE_NODE: RoutedStage = RoutedStage {

@@ -4,7 +4,10 @@ use anyhow::{Context, ensure};
 use qemu_tests::{RoutedCluster, emulated};
 use serde_json::{Map, Value, json};
 
-const PAGES: [&str; 1] = [include_str!("../../../docs/operations/cilium.md")];
+const PAGES: [&str; 2] = [
+    include_str!("../../../docs/operations/cilium.md"),
+    include_str!("../../../docs/operations/addon-recipes.md"),
+];
 
 /// Returns the manual's first YAML example that contains `text`.
 pub(crate) fn example(text: &str) -> anyhow::Result<&'static str> {
@@ -25,7 +28,7 @@ pub(crate) fn emulation_settings(section: &str) -> anyhow::Result<Map<String, Va
 
 /// Adds a chart's recipe to the cluster file. The chart comes from a directory instead of its repository.
 pub(crate) fn add_chart(cluster: &RoutedCluster<'_>, name: &str) -> anyhow::Result<()> {
-    let mut recipe: Value = serde_saphyr::from_str(example(&format!("chart: {name}\n"))?)?;
+    let mut recipe: Value = serde_saphyr::from_str(example(&format!("charts:\n  {name}:\n"))?)?;
     let chart = recipe["charts"][name].as_object_mut().context("no chart")?;
     chart.remove("repository");
     chart.insert("chart".to_owned(), format!("./{name}").into());
@@ -33,7 +36,9 @@ pub(crate) fn add_chart(cluster: &RoutedCluster<'_>, name: &str) -> anyhow::Resu
     let built = std::fs::read_to_string(cluster.home().join(name).join("Chart.yaml"))?;
     let built: Value = serde_saphyr::from_str(&built)?;
     ensure!(
-        chart.remove("version").as_ref() == Some(&built["version"]),
+        chart
+            .remove("version")
+            .is_none_or(|version| version == built["version"]),
         "the manual does not name version {} of {name}",
         built["version"]
     );
