@@ -304,6 +304,8 @@ fn cut_power_of_primary(cluster: &mut RoutedCluster<'_>) -> anyhow::Result<()> {
     database::wait_until_healthy(cluster)?;
     let node = database::wait_for_primary(cluster)?.node;
     write_during(cluster, "power cut of the primary", |cluster| {
+        // The writer continues meanwhile, so that the power cut interrupts a stream of commits.
+        std::thread::sleep(std::time::Duration::from_secs(60));
         cluster.cut_power(&node)?;
         until(1800, "a failover", || {
             Ok(database::primary(cluster)?.node != node)
