@@ -218,7 +218,7 @@ impl Installer {
     }
 
     /// Writes the kernel arguments for the boot loader, copies the OS to a mirror's second disk, and
-    /// puts the disks first in the firmware's boot order. The machine boots even if this fails.
+    /// adds the disks to the firmware's boot order. The machine boots even if this fails.
     async fn configure_boot(&self, disk: &Path, second: Option<&Path>, arguments: &[String]) {
         // If writing the arguments fails now, the agent writes them again after the first boot.
         let selected = async {
@@ -237,11 +237,14 @@ impl Installer {
         if let Err(error) = make_disks_bootable(disk, second).await {
             self.report("the machine", &format!("{error:#}"));
         }
+        if let Err(error) = boot_order::skip_earlier_entries_once().await {
+            tracing::warn!("cannot make the firmware boot the disk next: {error:#}");
+        }
     }
 }
 
-/// Copies the OS from a bootable disk to the mirror's second disk, if there is one, and puts the
-/// disks first in the firmware's boot order.
+/// Copies the OS from a bootable disk to the mirror's second disk, if there is one, and adds the
+/// disks to the firmware's boot order.
 pub(super) async fn make_disks_bootable(first: &Path, second: Option<&Path>) -> anyhow::Result<()> {
     let copied = async {
         let Some(second) = second else { return Ok(()) };
@@ -257,7 +260,7 @@ pub(super) async fn make_disks_bootable(first: &Path, second: Option<&Path>) -> 
     let disks: Vec<&Path> = [first].into_iter().chain(second).collect();
     let ordered = boot_order::set_boot_disks(&disks).await.with_context(|| {
         format!(
-            "cannot put {} first in the firmware's boot order",
+            "cannot add {} to the firmware's boot order",
             first.display()
         )
     });
