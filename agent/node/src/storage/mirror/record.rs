@@ -1,5 +1,8 @@
 //! Stores the record of a mirror's current disks in an EFI variable.
 
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
 use machine_plan::storage::mirror::MirrorId;
 use machine_plan::storage::mirror::record::MirrorRecord;
 
@@ -11,6 +14,9 @@ const RECORD_VARIABLE: &str = "MachinedMirror-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e
 
 /// A copy for this boot, in case the firmware cannot store the variable.
 const RECORD_FILE: &str = "record.json";
+
+/// Failed writes are retried slowly, because a firmware call can pause every CPU.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 fn read_variable() -> Option<MirrorRecord> {
     serde_json::from_slice(&firmware::read_variable(RECORD_VARIABLE)?).ok()
@@ -32,17 +38,41 @@ pub(super) fn load_for_current_boot() -> Option<MirrorRecord> {
 /// variables, although it then cannot recognise an outdated disk that boots alone.
 pub(super) fn store(record: &MirrorRecord) {
     let write = || {
-        let text = serde_json::to_string(record)?;
         // The installer has no runtime directory for a mirror, and must not create one.
         if runtime_file("").is_dir() {
+            let text = serde_json::to_string(record)?;
             files::write_per_boot_note(&runtime_file(RECORD_FILE), &text)?;
         }
-        if firmware::has_variables() && read_variable().as_ref() != Some(record) {
-            firmware::write_variable(RECORD_VARIABLE, text.as_bytes())?;
-        }
-        anyhow::Ok(())
+        write_variable_if_different(record)
     };
     if let Err(error) = write() {
         tracing::warn!("cannot record which system disks have the current data: {error:#}");
     }
+}
+
+/// Writes this boot's record to the firmware if an earlier write has failed. Returns the error for
+/// as long as the firmware does not have the record.
+pub(super) fn retry_store() -> Option<String> {
+    /// The time, the record and the error of the last attempt.
+    static LAST_ATTEMPT: Mutex<Option<(Instant, MirrorRecord, Option<String>)>> = Mutex::new(None);
+
+    let record = load_for_current_boot()?;
+    let mut last = LAST_ATTEMPT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((at, attempted, error)) = &*last
+        && *attempted == record
+        && (error.is_none() || at.elapsed() < RETRY_INTERVAL)
+    {
+        return error.clone();
+    }
+    let error = write_variable_if_different(&record).err();
+    let error = error.map(|error| format!("{error:#}"));
+    *last = Some((Instant::now(), record, error.clone()));
+    error
+}
+
+fn write_variable_if_different(record: &MirrorRecord) -> anyhow::Result<()> {
+    if firmware::has_variables() && read_variable().as_ref() != Some(record) {
+        firmware::write_variable(RECORD_VARIABLE, &serde_json::to_vec(record)?)?;
+    }
+    Ok(())
 }
