@@ -1,5 +1,5 @@
 #!/bin/bash
-# build.sh ROOT: builds the NVIDIA Container Toolkit's CDI programs into ROOT/usr/bin.
+# build.sh ROOT: builds the NVIDIA Container Toolkit's runtime and CDI programs into ROOT/usr/bin.
 set -euo pipefail
 export CGO_ENABLED=1 CGO_CFLAGS="-O2 -g -Wno-deprecated-declarations" GOTOOLCHAIN=auto GOWORK=off
 
