@@ -279,6 +279,11 @@ e2e-extensions-secure $FILTER="": binaries qemu nextest
     MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_EXTENSIONS="$PWD/target/test-extensions-signed" image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
         'qemu-tests/extensions.sh "$MACHINED_EXTENSIONS" zfs nvidia amd-gpu intel-gpu multipath && just run-suite extensions-secure "$FILTER" "" "$MACHINED_IMAGE"'
 
+# NVIDIA's device plugin chart and container runtime, with the manual's values and no GPU | root, Go | seconds
+[private]
+e2e-nvidia:
+    qemu-tests/nvidia/run.sh target/test-nvidia
+
 # boots every disk and installer image of a release | QEMU, `just dist` first | 1 h
 [private]
 e2e-dist *filter: qemu nextest

@@ -71,6 +71,7 @@ nav:
           - operations/cilium.md
           - operations/addon-recipes.md
           - operations/extensions.md
+          - operations/nvidia.md
           - operations/build-extension.md
       - Upgrade:
           - operations/upgrade.md
