@@ -90,8 +90,9 @@ pub async fn watch_units(systemd: Systemd, wake: WakeSignal) {
                 let is_pod_mount = ["var-lib-kubelet-", "run-"]
                     .iter()
                     .any(|prefix| unit.starts_with(prefix));
-                // A scan changes nothing.
-                let is_scan = unit.starts_with(SCAN_UNIT_PREFIX);
+                // A scan changes nothing. The poller notices a change in the disks' health.
+                let is_scan =
+                    unit.starts_with(SCAN_UNIT_PREFIX) || unit == "machined-disk-health.service";
                 if unit.ends_with(".service") && !is_scan
                     || unit.ends_with(".mount") && !is_pod_mount
                 {

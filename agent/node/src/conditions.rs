@@ -16,6 +16,8 @@ pub enum ConditionKind {
     DiskFull,
     /// A file system is read-only because the kernel found it damaged.
     DiskReadOnly,
+    /// A disk reports a problem with its own health, or has stopped responding to health queries.
+    DiskUnhealthy,
     /// Files of the ledger exist but cannot be read or parsed.
     StateUnreadable,
     /// The ledger cannot be written, for a reason other than a full disk.
@@ -88,9 +90,10 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::DiskFull,
         Self::DiskReadOnly,
+        Self::DiskUnhealthy,
         Self::StateUnreadable,
         Self::StateUnwritable,
         Self::ClockWrong,
@@ -132,6 +135,7 @@ impl ConditionKind {
         match self {
             Self::DiskFull => "disk-full",
             Self::DiskReadOnly => "disk-read-only",
+            Self::DiskUnhealthy => "disk-unhealthy",
             Self::StateUnreadable => "state-unreadable",
             Self::StateUnwritable => "state-unwritable",
             Self::ClockWrong => "clock-wrong",
@@ -177,6 +181,9 @@ impl ConditionKind {
             }
             Self::DiskReadOnly => {
                 "the file system is read-only because the disk is damaged: check machinectl dmesg, then replace the disk"
+            }
+            Self::DiskUnhealthy => {
+                "see machinectl host disks and machinectl dmesg; unless the cause is cooling or cabling, plan to replace the disk"
             }
             Self::StateUnreadable => {
                 "apply the config again; the damaged state files are not deleted"
