@@ -36,6 +36,12 @@ groups:
     annotations:
       summary: "Node {{ $labels.machine }} is not Ready."
       runbook: "Run machinectl status -n {{ $labels.machine }} and kubectl describe node."
+  - alert: MachineDiskFailing
+    expr: machined_disk_health{state="failing"} == 1
+    labels: {severity: critical}
+    annotations:
+      summary: "Disk {{ $labels.device }} (serial {{ $labels.serial }}) of {{ $labels.machine }} is failing."
+      runbook: "Run machinectl host disks -n {{ $labels.machine }}. Back up the disk's data, and replace the disk."
   - alert: MachineDiskFills
     expr: machined_file_system_free_bytes / machined_file_system_size_bytes < 0.15
     for: 15m

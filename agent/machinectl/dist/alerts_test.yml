@@ -222,3 +222,15 @@ tests:
       exp_annotations:
         summary: "Machines still trust both the old and the new kubernetes CA."
         runbook: "Old credentials still work. Run machinectl health for the command that continues the rotation."
+- interval: 1m
+  input_series:
+  - {series: 'machined_disk_health{machine="w1",device="/dev/sda",serial="A",state="failing"}', values: '1x5'}
+  - {series: 'machined_disk_health{machine="w1",device="/dev/sdb",serial="B",state="warning"}', values: '1x5'}
+  alert_rule_test:
+  - eval_time: 2m
+    alertname: MachineDiskFailing
+    exp_alerts:
+    - exp_labels: {severity: critical, machine: w1, device: /dev/sda, serial: A, state: failing}
+      exp_annotations:
+        summary: "Disk /dev/sda (serial A) of w1 is failing."
+        runbook: "Run machinectl host disks -n w1. Back up the disk's data, and replace the disk."

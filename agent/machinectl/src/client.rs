@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper_util::rt::TokioIo;
 use machine_pki::CertificateFacts;
 use machined_proto::MESSAGE_LIMIT;
+use machined_proto::v1::disk_health_service_client::DiskHealthServiceClient;
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::extension_service_client::ExtensionServiceClient;
 use machined_proto::v1::gate_service_client::GateServiceClient;
@@ -215,6 +216,11 @@ impl ApiConnection {
     /// Returns a gRPC client for the service that evaluates rollout gates.
     pub fn gate_client(&self) -> GateServiceClient<Channel> {
         GateServiceClient::new(self.channel.clone())
+    }
+
+    /// Returns a client for the disk health service, which older agents lack.
+    pub fn disk_health_client(&self) -> DiskHealthServiceClient<Channel> {
+        DiskHealthServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the key rotation service.

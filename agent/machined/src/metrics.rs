@@ -9,6 +9,7 @@ use machine_node::host::pressure::ResourcePressure;
 use machine_plan::health::probe::Probe;
 use machine_plan::pki::key_rotation::KeyRotationState;
 use machine_plan::rollout::{MachineUpgradeState, Rollout};
+use machine_plan::storage::disk_health::DiskHealth;
 use machine_plan::storage::mirror::status::{MirrorStatus, RaidMemberState};
 
 use crate::ca_expiry::CaExpiry;
@@ -19,7 +20,7 @@ use encoding::{Metric, bool_value, counter, encode, gauge, number, seconds, unla
 pub const OPENMETRICS_CONTENT_TYPE: &str =
     "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Renders all metrics in the OpenMetrics text format. `pressure` is the kernel's pressure stall
+/// Renders the status in the OpenMetrics text format. `pressure` is the kernel's pressure stall
 /// information (PSI).
 pub fn render(
     board: &StatusBoard,
@@ -41,6 +42,65 @@ pub fn render(
     all.push(ca_expiry_metric(cas));
     all.push(unfinished_rotation_metric(rotations));
     encode(all)
+}
+
+/// Renders the disks' health without the end marker, to precede the text of [`render`].
+pub fn render_disk_health(disks: &[DiskHealth]) -> String {
+    let labels = |disk: &DiskHealth| {
+        vec![
+            ("device", disk.device.clone()),
+            ("serial", disk.serial.clone()),
+        ]
+    };
+    let samples = |value: fn(&DiskHealth) -> Option<f64>| -> Vec<_> {
+        disks
+            .iter()
+            .filter_map(|disk| Some((labels(disk), value(disk)?)))
+            .collect()
+    };
+    let states = disks.iter().map(|disk| {
+        let mut labels = labels(disk);
+        labels.push(("state", disk.state().as_str().to_owned()));
+        (labels, 1.0)
+    });
+    let text = encode(vec![
+        gauge(
+            "machined_disk_health",
+            "Health state of each local disk.",
+            states.collect(),
+        ),
+        gauge(
+            "machined_disk_health_read_seconds",
+            "Unix time at which a disk's health was last read.",
+            samples(|disk| disk.read_at_ms.map(seconds)),
+        ),
+        gauge(
+            "machined_disk_temperature_celsius",
+            "Temperature of a disk.",
+            samples(|disk| disk.reading.temperature_celsius.map(f64::from)),
+        ),
+        gauge(
+            "machined_disk_wear_ratio",
+            "Share of a disk's rated write endurance that is used.",
+            samples(|disk| Some(number(disk.reading.wear_percent?) / 100.0)),
+        ),
+        gauge(
+            "machined_disk_media_errors",
+            "Uncorrectable errors during a disk's life.",
+            samples(|disk| disk.reading.media_errors.map(number)),
+        ),
+        gauge(
+            "machined_disk_reallocated_sectors",
+            "Sectors that a disk has replaced with spares.",
+            samples(|disk| disk.reading.reallocated_sectors.map(number)),
+        ),
+        gauge(
+            "machined_disk_pending_sectors",
+            "Sectors that a disk cannot read now.",
+            samples(|disk| disk.reading.pending_sectors.map(number)),
+        ),
+    ]);
+    text.trim_end_matches("# EOF\n").to_owned()
 }
 
 fn status_metrics(board: &StatusBoard) -> Vec<Metric> {
@@ -395,6 +455,21 @@ mod tests {
             !text.contains("1 MiB left"),
             "messages must not be used as labels"
         );
+    }
+
+    #[test]
+    fn disk_health_omits_unreported_figures_and_the_end_marker() {
+        let mut disk = DiskHealth::find_or_new(&[], "/dev/sda", "Acme", "S1");
+        disk.reading.wear_percent = Some(25);
+        let text = render_disk_health(&[disk]);
+        for line in [
+            r#"machined_disk_health{device="/dev/sda",serial="S1",state="unknown"} 1"#,
+            r#"machined_disk_wear_ratio{device="/dev/sda",serial="S1"} 0.25"#,
+        ] {
+            assert!(text.contains(line), "{text}");
+        }
+        assert!(!text.contains("machined_disk_media_errors{"), "{text}");
+        assert!(!text.contains("# EOF"), "{text}");
     }
 
     #[test]

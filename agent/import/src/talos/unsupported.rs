@@ -75,8 +75,8 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 33] = [
     ),
     (
         &["DiskSMARTConfig", "DiskHealthMonitoringConfig"],
-        "machines do not monitor disk health (SMART)",
-        "run smartctl-exporter as a DaemonSet",
+        "disk health (SMART) monitoring is always on and cannot be configured",
+        "no action is needed",
     ),
     (
         &["KmsgLogConfig"],

@@ -34,7 +34,7 @@ pub enum HostCommand {
         #[arg(short, long)]
         all: bool,
     },
-    /// Show disks with their write latency, and file systems with their free space.
+    /// Show disks with their health and write latency, and file systems with their free space.
     Disks,
     /// Show what uses the disk space, by category and pod. Requires the operator role.
     Usage,

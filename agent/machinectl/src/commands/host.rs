@@ -1,14 +1,15 @@
 //! The `host` commands, which diagnose machines without the Kubernetes API.
 
+mod disk_health;
 mod network;
 mod text;
 mod views;
 
 use futures_util::TryFutureExt;
 use machined_proto::v1::{
-    CheckHostRequest, GetHostDisksRequest, GetHostNetworkRequest, GetHostUsageRequest, HostCheck,
-    ListHostContainersRequest, ListHostFilesRequest, ListHostImagesRequest,
-    ListHostProcessesRequest, ReadHostFileRequest, RemoveHostImageRequest,
+    CheckHostRequest, GetDiskHealthRequest, GetHostDisksRequest, GetHostNetworkRequest,
+    GetHostUsageRequest, HostCheck, ListHostContainersRequest, ListHostFilesRequest,
+    ListHostImagesRequest, ListHostProcessesRequest, ReadHostFileRequest, RemoveHostImageRequest,
 };
 use serde_json::Value;
 use tonic::{Code, Response, Status};
@@ -135,7 +136,14 @@ pub(crate) async fn fetch_report(
                 "host disks",
                 host.get_host_disks(GetHostDisksRequest {}),
             );
-            HostReport::new(response.await?, views::disks)
+            let response = response.await?;
+            let mut client = link.disk_health_client();
+            let health = Box::pin(call(
+                link,
+                "host disks",
+                client.get_disk_health(GetDiskHealthRequest {}),
+            ));
+            disk_health::report(response, health.await.map(|health| health.disks))
         }
         HostCommand::Usage => {
             let response = call(

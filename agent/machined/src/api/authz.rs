@@ -121,6 +121,7 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.HostService/ListHostProcesses", READER),
     ("/machine.v1.HostService/ListHostContainers", READER),
     ("/machine.v1.HostService/ListHostImages", READER),
+    ("/machine.v1.DiskHealthService/GetDiskHealth", READER),
     ("/metrics", READER),
     ("/metrics/etcd", READER),
     ("/machine.v1.MachineService/Logs", OPERATOR),

@@ -11,6 +11,7 @@ use http::header::CONTENT_TYPE;
 use machine_node::etcd;
 use machine_node::host::pressure;
 use machine_node::ledger::Ledger;
+use machine_node::storage::disks::health::read_disk_health;
 use machine_node::storage::mirror::observe_mirror;
 
 use crate::ca_expiry::list_ca_expiries;
@@ -37,13 +38,14 @@ pub(super) fn routes(board: Arc<StatusBoard>, ledger: Arc<Ledger>) -> Router {
             .map(|active| list_ca_expiries(&active.bundle));
         (
             [(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)],
-            metrics::render(
-                &board,
-                &pressure::read_pressure(),
-                observe_mirror().as_ref(),
-                &cas.unwrap_or_default(),
-                &ledger.key_rotation(),
-            ),
+            metrics::render_disk_health(&read_disk_health())
+                + &metrics::render(
+                    &board,
+                    &pressure::read_pressure(),
+                    observe_mirror().as_ref(),
+                    &cas.unwrap_or_default(),
+                    &ledger.key_rotation(),
+                ),
         )
     };
     let etcd = async || match etcd::fetch_metrics().await {

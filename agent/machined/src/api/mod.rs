@@ -11,6 +11,7 @@ mod config;
 pub mod control;
 mod convert;
 mod deadline;
+mod disk_health;
 mod document;
 pub mod enrolment;
 mod etcd;

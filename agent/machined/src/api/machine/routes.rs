@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use machined_proto::v1::disk_health_service_server::DiskHealthServiceServer;
 use machined_proto::v1::extension_service_server::ExtensionServiceServer;
 use machined_proto::v1::gate_service_server::GateServiceServer;
 use machined_proto::v1::host_service_server::HostServiceServer;
@@ -18,6 +19,7 @@ use super::MachineHandler;
 use super::digest_mask::DigestMasker;
 use crate::api::authz::{CallerRole, RequiredAccess, required_access};
 use crate::api::budget::{KeyedRateLimiter, RateLimit};
+use crate::api::disk_health::DiskHealthApi;
 use crate::api::extensions::ExtensionApi;
 use crate::api::gates::GateApi;
 use crate::api::key_rotation::KeyRotationApi;
@@ -42,8 +44,8 @@ const SIGNING_RATE: RateLimit = RateLimit {
     refill_interval: Duration::from_secs(600),
 };
 
-/// Builds the routes of a configured machine: the machine, host, rollout, gate, RAID, key rotation and extension
-/// services, metrics, health and reflection.
+/// Builds the routes of a configured machine: the machine, host, disk health, rollout, gate, RAID, key rotation and
+/// extension services, metrics, health and reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board), Arc::clone(&parts.ledger));
@@ -61,6 +63,8 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .max_decoding_message_size(machined_proto::MESSAGE_LIMIT);
     let raid = RaidServiceServer::new(RaidApi(parts.clone()))
         .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
+    let disk_health =
+        DiskHealthServiceServer::new(DiskHealthApi).max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let keys = KeyRotationServiceServer::new(KeyRotationApi(parts.clone()));
     let keys = MessageSizeLimitRouter {
         small: keys.clone().max_decoding_message_size(SMALL_MESSAGE_LIMIT),
@@ -102,6 +106,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
     let routes = Routes::from(metrics)
         .add_service(machine)
         .add_service(host)
+        .add_service(disk_health)
         .add_service(rollouts)
         .add_service(gates)
         .add_service(raid)
@@ -113,6 +118,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("machine.v1.MachineService")
         .with_service_name("machine.v1.HostService")
+        .with_service_name("machine.v1.DiskHealthService")
         .with_service_name("machine.v1.RolloutService")
         .with_service_name("machine.v1.GateService")
         .with_service_name("machine.v1.RaidService")
