@@ -88,6 +88,7 @@ nav:
           - operations/reboot.md
           - operations/add-worker.md
           - operations/replace-control-plane.md
+          - operations/disk-health.md
           - operations/replace-disk.md
           - operations/joining.md
           - operations/reset.md

@@ -170,6 +170,7 @@ assemble() {
         for unit in machined machined-trial; do
             ln -sf "../$unit.service" "$root/usr/lib/systemd/system/multi-user.target.wants/$unit.service"
         done
+        ln -sf ../machined-disk-health.timer "$root/usr/lib/systemd/system/multi-user.target.wants/"
     fi
 
     # /etc is made anew at every boot from these files: users, resolver, trust, and little else.

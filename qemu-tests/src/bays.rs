@@ -95,6 +95,13 @@ impl DiskBays {
         Ok(())
     }
 
+    /// Sets the critical warning bits of the disk's NVMe health log.
+    pub fn set_critical_warning(&mut self, disk: &NvmeDisk, bits: u8) -> anyhow::Result<()> {
+        let path = format!("/machine/peripheral/{}", disk.serial);
+        let arguments = json!({"path": path, "property": "smart_critical_warning", "value": bits});
+        self.0.execute("qom-set", &arguments).map(drop)
+    }
+
     /// Inserts a disk into an empty bay.
     pub fn insert(&mut self, bay: usize, disk: &NvmeDisk) -> anyhow::Result<()> {
         let id = &disk.serial;

@@ -1,5 +1,8 @@
 //! Tests a machine whose system disk is mirrored on two NVMe disks.
 
+#[path = "long_mirror/disk_health.rs"]
+mod disk_health;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -9,6 +9,7 @@ use machine_node::kube::kubelet_state;
 use machine_node::network::ethernet;
 use machine_node::provision::reset::ResetStep;
 use machine_node::provision::{conversion, encrypted_boot, mirror_boot, reset};
+use machine_node::storage::disks::health::check_disk_health;
 use machine_node::storage::{encryption, mirror, swap, volumes};
 use machine_node::upgrade::release::ReleaseStep;
 use machine_node::upgrade::{extension_boot, kernel_arguments, release, trial};
@@ -51,6 +52,8 @@ pub enum Command {
     MirrorMonitor,
     /// Lists the processes or measures the disk usage, for the host service.
     Scan(ScanKind),
+    /// Reads the local disks' health data.
+    DiskHealth,
     EtcdBackup,
     /// Uploads etcd backups to S3.
     EtcdSend,
@@ -90,6 +93,7 @@ impl Command {
             ["mirror", "monitor"] => Self::MirrorMonitor,
             ["scan", "processes"] => Self::Scan(ScanKind::Processes),
             ["scan", "usage"] => Self::Scan(ScanKind::Usage),
+            ["disk-health"] => Self::DiskHealth,
             ["etcd-backup"] => Self::EtcdBackup,
             ["etcd-send"] => Self::EtcdSend,
             ["watchdog"] => Self::Watchdog,
@@ -126,6 +130,7 @@ impl Command {
             Self::MirrorStart => runtime.block_on(mirror_boot::assemble_mirror_at_boot()),
             Self::MirrorMonitor => runtime.block_on(mirror::run_mirror_monitor()),
             Self::Scan(kind) => scan::run_scan(kind),
+            Self::DiskHealth => runtime.block_on(check_disk_health()),
             Self::EtcdBackup => runtime.block_on(backup::run_backup_job()),
             Self::EtcdSend => runtime.block_on(backup::run_upload_job()),
             Self::Watchdog => runtime.block_on(hardware_watchdog::apply_configured_setting()),

@@ -10,6 +10,7 @@ use machine_node::conditions::Condition;
 use machine_node::etcd;
 use machine_node::network::interfaces;
 use machine_node::network::routes;
+use machine_node::storage::disks::health::disk_health_conditions;
 use machine_node::storage::{disk_space, encryption, mirror};
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::PodRoute;
@@ -28,7 +29,7 @@ const ETCD_START_FILES: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD
 #[derive(Default, PartialEq)]
 struct PolledState {
     full_file_systems: BTreeSet<String>,
-    /// The conditions of the mirror and of encrypted volumes, which other units find.
+    /// The conditions of the disks, the mirror and encrypted volumes, which other units find.
     disk_conditions: Vec<Condition>,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
@@ -64,6 +65,7 @@ async fn read(before: &PolledState) -> PolledState {
         });
     let full = full.collect();
     let mut disk_conditions = encryption::encryption_conditions();
+    disk_conditions.extend(disk_health_conditions());
     disk_conditions.extend(mirror::degraded_condition());
     let addresses = interfaces::host_addresses().into_iter().collect();
     let nameservers = interfaces::upstream_dns_servers();

@@ -3,6 +3,7 @@
 mod blank;
 pub(crate) mod boot_block;
 pub(crate) mod content;
+pub mod health;
 mod partition;
 mod pod_volumes;
 #[cfg(test)]
