@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_plan::storage::layout::SystemVolume;
-use machine_plan::storage::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
+use machine_plan::storage::mirror::status::{
+    ArrayMember, ArrayState, ObservedArray, RaidMemberState,
+};
 use machine_plan::storage::mirror::superblock::{
     MdSuperblock, SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET,
 };
@@ -39,6 +41,29 @@ pub fn array_device(volume: SystemVolume) -> PathBuf {
 
 fn sysfs_dir(volume: SystemVolume) -> PathBuf {
     Path::new("/sys/block").join(kernel_name(volume)).join("md")
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "a sysfs attribute is not stored on disk"
+)]
+fn write_attribute(volume: SystemVolume, name: &str, value: &str) -> anyhow::Result<()> {
+    let path = sysfs_dir(volume).join(name);
+    std::fs::write(&path, value)
+        .with_context(|| format!("cannot set {} to {value}", path.display()))
+}
+
+fn has_value(path: &Path, value: &str) -> bool {
+    std::fs::read_to_string(path).is_ok_and(|text| text.trim() == value)
+}
+
+fn read_number(path: &Path) -> anyhow::Result<u64> {
+    let read = || anyhow::Ok(std::fs::read_to_string(path)?.trim().parse::<u64>()?);
+    read().with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn member_dir(array_dir: &Path, partition: &str) -> PathBuf {
+    array_dir.join(format!("dev-{}", partition.trim_start_matches("/dev/")))
 }
 
 /// Runs `mdadm MODE DEVICE ARGUMENTS` for a volume's array.
@@ -98,17 +123,14 @@ pub async fn assemble(volume: SystemVolume, members: &[String]) -> anyhow::Resul
                 volume.name()
             )
         })?;
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "a sysfs attribute is not stored on disk"
-    )]
-    let limited = std::fs::write(
-        sysfs_dir(volume).join("sync_speed_max"),
-        MAX_SYNC_KIB_PER_SECOND.to_string(),
+    let limited = write_attribute(
+        volume,
+        "sync_speed_max",
+        &MAX_SYNC_KIB_PER_SECOND.to_string(),
     );
     if let Err(error) = limited {
         tracing::warn!(
-            "cannot limit the rebuild rate of the {} array: {error}",
+            "cannot limit the rebuild rate of the {} array: {error:#}",
             volume.name()
         );
     }
@@ -117,10 +139,16 @@ pub async fn assemble(volume: SystemVolume, members: &[String]) -> anyhow::Resul
 
 /// Stops both arrays if they are running. Fails if one is mounted.
 pub async fn stop_arrays() -> anyhow::Result<()> {
-    for array in observe_arrays() {
-        if !array.members.is_empty() {
-            mdadm("--stop", array.volume, &[]).await?;
-        }
+    for volume in SystemVolume::ALL {
+        stop_array(volume).await?;
+    }
+    Ok(())
+}
+
+/// Stops one array if it has any members.
+pub async fn stop_array(volume: SystemVolume) -> anyhow::Result<()> {
+    if !observe_array(volume).members.is_empty() {
+        mdadm("--stop", volume, &[]).await?;
     }
     Ok(())
 }
@@ -147,6 +175,62 @@ pub async fn remove_failed_members(volume: SystemVolume) -> anyhow::Result<()> {
     mdadm("--manage", volume, &["--remove", "failed"]).await
 }
 
+/// Returns the member that md is not rebuilding although the array needs it. A new member is in this
+/// state for a moment too.
+pub fn idle_spare(array: &ObservedArray) -> Option<String> {
+    find_idle_spare(array, &sysfs_dir(array.volume))
+}
+
+fn find_idle_spare(array: &ObservedArray, dir: &Path) -> Option<String> {
+    let spare = array.members.iter().find(|member| {
+        member.state == RaidMemberState::Rebuilding
+            && has_value(&member_dir(dir, &member.partition).join("slot"), "none")
+    })?;
+    (array.state() == ArrayState::Rebuilding && has_value(&dir.join("sync_action"), "idle"))
+        .then(|| spare.partition.clone())
+}
+
+/// Removes a spare. After a failed rebuild, md tries again only when a member is added.
+pub async fn remove_spare(volume: SystemVolume, partition: &str) -> anyhow::Result<()> {
+    mdadm("--manage", volume, &["--remove", partition]).await
+}
+
+/// Makes md read both members from a byte offset onwards, and rewrite unreadable data from the other
+/// member. No end is set, because a `sync_max` that a crash leaves behind would stall a rebuild.
+pub fn start_check(volume: SystemVolume, offset: u64) -> anyhow::Result<()> {
+    write_attribute(volume, "sync_min", &(offset / 512).to_string())?;
+    write_attribute(volume, "sync_action", "check")
+}
+
+/// Whether a check is running or about to run.
+pub fn is_checking(volume: SystemVolume) -> bool {
+    has_value(&sysfs_dir(volume).join("sync_action"), "check")
+}
+
+/// Ends a check, but never a rebuild. Blocks the thread until md has stopped.
+pub fn stop_check(volume: SystemVolume) -> anyhow::Result<()> {
+    if is_checking(volume) {
+        write_attribute(volume, "sync_action", "idle")?;
+    }
+    Ok(())
+}
+
+/// Returns the size of an array, rounded down to the file system's blocks of 4 KiB.
+pub fn array_bytes(volume: SystemVolume) -> anyhow::Result<u64> {
+    read_number(&sysfs_dir(volume).join("component_size")).map(|kib| kib / 4 * 4096)
+}
+
+/// Returns the byte offset of the array's data in a member.
+pub fn member_data_offset(volume: SystemVolume, partition: &str) -> anyhow::Result<u64> {
+    read_number(&member_dir(&sysfs_dir(volume), partition).join("offset"))
+        .map(|sectors| sectors * 512)
+}
+
+/// Returns the number of a member's sectors that md has rewritten after read errors, except in checks.
+pub fn corrected_sectors(volume: SystemVolume, partition: &str) -> anyhow::Result<u64> {
+    read_number(&member_dir(&sysfs_dir(volume), partition).join("errors"))
+}
+
 /// Reads the state of both arrays. An array that is not running has no members.
 pub fn observe_arrays() -> Vec<ObservedArray> {
     SystemVolume::ALL.map(observe_array).into()
@@ -154,10 +238,11 @@ pub fn observe_arrays() -> Vec<ObservedArray> {
 
 /// Reads the state of one array.
 pub fn observe_array(volume: SystemVolume) -> ObservedArray {
-    read_array(volume, &sysfs_dir(volume))
+    let mdstat = std::fs::read_to_string("/proc/mdstat").unwrap_or_default();
+    read_array(volume, &sysfs_dir(volume), &mdstat)
 }
 
-fn read_array(volume: SystemVolume, dir: &Path) -> ObservedArray {
+fn read_array(volume: SystemVolume, dir: &Path, mdstat: &str) -> ObservedArray {
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let members = entries.filter_map(|entry| {
@@ -180,6 +265,8 @@ fn read_array(volume: SystemVolume, dir: &Path) -> ObservedArray {
         volume,
         members,
         sync_percent: is_syncing.then(|| parse_percent(&read(dir.join("sync_completed")))),
+        // `array_state` shows `broken` only while the array is also clean.
+        broken: mdstat.contains(&format!("{} : broken", kernel_name(volume))),
     }
 }
 
@@ -211,8 +298,6 @@ pub async fn read_superblock(partition: &str) -> Option<MdSuperblock> {
 
 #[cfg(test)]
 mod tests {
-    use machine_plan::storage::mirror::status::ArrayState;
-
     use super::*;
     use crate::durable::steps::write_without_sync;
 
@@ -261,9 +346,34 @@ mod tests {
                     write(&format!("dev-{name}/block"), "");
                 }
             }
-            let array = read_array(SystemVolume::State, dir.path());
+            let array = read_array(SystemVolume::State, dir.path(), "");
             assert_eq!((array.state(), array.sync_percent), (state, percent));
             assert_eq!(array.members[1].partition, "/dev/sdb7");
+        }
+    }
+
+    #[test]
+    fn stopped_rebuild_and_broken_array_are_recognised() {
+        for (slot, action, mdstat, stopped, state) in [
+            ("none", "idle", "md100 : broken raid1", true, "rebuilding"),
+            ("none", "recover", "", false, "rebuilding"),
+            ("1", "idle", "md101 : active raid1", false, "rebuilding"),
+            ("none", "idle", "md101 : broken raid1", false, "failed"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            for (path, text) in [
+                ("sync_action", action),
+                ("dev-sda7/block", ""),
+                ("dev-sda7/state", "in_sync"),
+                ("dev-sdb7/block", ""),
+                ("dev-sdb7/state", "spare"),
+                ("dev-sdb7/slot", slot),
+            ] {
+                write_without_sync(&dir.path().join(path), text.as_bytes()).unwrap();
+            }
+            let array = read_array(SystemVolume::State, dir.path(), mdstat);
+            assert_eq!(array.state().as_str(), state);
+            assert_eq!(find_idle_spare(&array, dir.path()).is_some(), stopped);
         }
     }
 

@@ -4,6 +4,7 @@
 //! - [`assembly`] decides at boot which disks hold the current data, from each disk's md
 //!   [`superblock`] and from the [`record`] that the firmware stores.
 //! - [`rebuild`] decides which disk may replace a failed disk, and [`status`] describes the result.
+//! - [`scrub`] schedules the monthly check of both disks, and keeps its findings.
 //!
 //! Invariant: a disk has the machine's current OS slots and boot entries if it is a member of the
 //! `state` array. Any other disk may hold an old OS and old data.
@@ -11,6 +12,7 @@
 pub mod assembly;
 pub mod rebuild;
 pub mod record;
+pub mod scrub;
 pub mod selection;
 pub mod status;
 pub mod superblock;

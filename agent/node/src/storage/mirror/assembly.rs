@@ -74,9 +74,18 @@ impl DiscoveredMirrorDisks {
         raid::stop_arrays().await?;
         record::store(&plan.updated_record(&self.record));
         for volume in SystemVolume::ALL {
-            let members = plan.members(volume).iter();
-            let members = members.filter_map(|disk| Some(volume.partition_on(disk)?.path.clone()));
-            raid::assemble(volume, &members.collect::<Vec<_>>()).await?;
+            let partition = |disk: &Disk| Some(volume.partition_on(disk)?.path.clone());
+            let mut members: Vec<_> = plan.members(volume).iter().filter_map(partition).collect();
+            if let Some(partial) = plan.resumed.get(&volume).and_then(partition) {
+                members.push(partial);
+                let Err(error) = raid::assemble(volume, &members).await else {
+                    continue;
+                };
+                tracing::warn!("cannot resume the rebuild, which will start over: {error:#}");
+                raid::stop_array(volume).await?;
+                members.pop();
+            }
+            raid::assemble(volume, &members).await?;
         }
         Ok(())
     }

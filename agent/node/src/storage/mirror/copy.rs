@@ -5,20 +5,29 @@
 use std::fs::{File, OpenOptions};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use machine_plan::storage::layout::ESP_NAME;
 
+use super::free_space::FreeSpace;
+use super::slots::{OsSlot, first_intact};
 use crate::storage::disks::boot_block::{BOOT_BLOCK_SIZE, clear_boot_block};
 use crate::storage::disks::table::{self, PartitionEntry};
 use crate::storage::disks::{drop_page_cache, register_partitions};
 
 const CHUNK_SIZE: usize = 1 << 20;
 
-/// The offset of the number of data blocks in a dm-verity superblock, and the size of those blocks.
-const VERITY_BLOCK_COUNT_OFFSET: u64 = 72;
-const VERITY_BLOCK_SIZE: u64 = 4096;
+/// The context of an error that is the fault of the disk that is read, not of the target.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {}", .0.display())]
+pub(super) struct DamagedSource(PathBuf);
+
+impl DamagedSource {
+    pub fn new(device: &Path) -> Self {
+        Self(device.to_owned())
+    }
+}
 
 /// A copy of the OS that lacks only the target's boot block.
 #[must_use = "the target does not boot until `make_bootable` is called"]
@@ -31,7 +40,12 @@ impl OsCopyWithoutBootBlock {
     /// Copies the boot block.
     pub fn make_bootable(self) -> anyhow::Result<()> {
         let range = 0..BOOT_BLOCK_SIZE as u64;
-        copy_range(&self.source_esp.node, &self.target_esp.node, range)
+        copy_range(
+            &self.source_esp.node,
+            &self.target_esp.node,
+            range,
+            &FreeSpace::default(),
+        )
     }
 }
 
@@ -42,7 +56,9 @@ pub(crate) async fn copy_os(
     target: &Path,
 ) -> anyhow::Result<OsCopyWithoutBootBlock> {
     let (from, to) = (
-        table::read_partitions(source).await?,
+        table::read_partitions(source)
+            .await
+            .with_context(|| DamagedSource::new(source))?,
         table::read_partitions(target).await?,
     );
     let extent = |entry: &PartitionEntry| (entry.start, entry.size);
@@ -56,11 +72,10 @@ pub(crate) async fn copy_os(
     let (source_esp, target_esp) = pairs()
         .find(|(entry, _)| entry.name == ESP_NAME)
         .with_context(|| format!("disk {} has no boot partition", source.display()))?;
-    clear_boot_block(&target_esp.node, 0, &[])?;
-    for (entry, copy) in pairs() {
-        let range = used_range(entry, &from);
-        let (from, to) = (entry.node.clone(), copy.node.clone());
-        tokio::task::spawn_blocking(move || copy_range(&from, &to, range)).await??;
+    let slots = choose_slot_sources(&from, &to).await?;
+    let os = copy_esp(source_esp, target_esp).await?;
+    for (intact, slot) in &slots {
+        copy_slot(intact, slot).await?;
     }
     // The initrd finds a slot by its UUID, so a slot gets its UUID only when it is complete.
     for (entry, copy) in pairs() {
@@ -70,37 +85,82 @@ pub(crate) async fn copy_os(
         }
     }
     register_partitions(target).await?;
+    Ok(os)
+}
+
+/// Returns an intact copy for each of the target's slots that must be written. A damaged slot is
+/// never copied. Without an intact copy, an inactive slot is skipped, and the scrub reports it.
+async fn choose_slot_sources(
+    from: &[PartitionEntry],
+    to: &[PartitionEntry],
+) -> anyhow::Result<Vec<(OsSlot, OsSlot)>> {
+    let mut chosen = Vec::new();
+    for (from, to) in from.windows(2).zip(to.windows(2)) {
+        let Some(source) = OsSlot::from_partitions(from) else {
+            continue;
+        };
+        let target = source.on_devices(&to[0].node, &to[1].node);
+        let mut copies = vec![source.clone(), target.clone()];
+        copies.extend(source.running_copy());
+        match first_intact(copies).await? {
+            Some(intact) if intact == target => {}
+            Some(intact) => chosen.push((intact, target)),
+            None if source.is_running() => {
+                let error = anyhow!("OS {} does not match its hash", source.version);
+                return Err(error.context(DamagedSource::new(&source.data)));
+            }
+            None => tracing::warn!("not copying the damaged inactive OS {}", source.version),
+        }
+    }
+    Ok(chosen)
+}
+
+/// Copies the used parts of an intact slot.
+pub(super) async fn copy_slot(from: &OsSlot, to: &OsSlot) -> anyhow::Result<()> {
+    let (from, to) = (from.clone(), to.clone());
+    tokio::task::spawn_blocking(move || {
+        let [data, tree] = from
+            .used_bytes()
+            .with_context(|| DamagedSource::new(&from.tree))?;
+        copy_range(&from.data, &to.data, 0..data, &FreeSpace::default())?;
+        copy_range(&from.tree, &to.tree, 0..tree, &FreeSpace::default())
+    })
+    .await?
+}
+
+/// Checks that the used parts of a boot partition are readable, and returns the other parts.
+pub(super) async fn check_esp(esp: &PartitionEntry) -> anyhow::Result<FreeSpace> {
+    let (node, size) = (esp.node.clone(), esp.size);
+    let checked = tokio::task::spawn_blocking(move || {
+        drop_page_cache(&node)?;
+        let device = File::open(&node)?;
+        let free = FreeSpace::read(&device)?;
+        free.check_used_space(&device, size)?;
+        anyhow::Ok(free)
+    });
+    checked
+        .await?
+        .with_context(|| DamagedSource::new(&esp.node))
+}
+
+/// Copies a boot partition except for its boot block. An unreadable source leaves the target unchanged.
+pub(super) async fn copy_esp(
+    source: &PartitionEntry,
+    target: &PartitionEntry,
+) -> anyhow::Result<OsCopyWithoutBootBlock> {
+    let free = check_esp(source).await?;
+    clear_boot_block(&target.node, 0, &[])?;
+    let (from, to) = (source.node.clone(), target.node.clone());
+    let range = BOOT_BLOCK_SIZE as u64..source.size;
+    tokio::task::spawn_blocking(move || copy_range(&from, &to, range, &free)).await??;
     Ok(OsCopyWithoutBootBlock {
-        source_esp: source_esp.clone(),
-        target_esp: target_esp.clone(),
+        source_esp: source.clone(),
+        target_esp: target.clone(),
     })
 }
 
-/// Returns the bytes of a partition that belong to the OS. md copies the volumes.
-fn used_range(entry: &PartitionEntry, all: &[PartitionEntry]) -> Range<u64> {
-    if entry.name == ESP_NAME {
-        return BOOT_BLOCK_SIZE as u64..entry.size;
-    }
-    let Some(version) = entry.name.strip_prefix("usr-") else {
-        return 0..0;
-    };
-    let image_bytes = || {
-        let name = format!("usr-verity-{version}");
-        let tree = File::open(&all.iter().find(|tree| tree.name == name)?.node).ok()?;
-        let mut blocks = [0; 8];
-        tree.read_exact_at(&mut blocks, VERITY_BLOCK_COUNT_OFFSET)
-            .ok()?;
-        u64::from_le_bytes(blocks).checked_mul(VERITY_BLOCK_SIZE)
-    };
-    let bytes = image_bytes().filter(|bytes| (1..=entry.size).contains(bytes));
-    0..bytes.unwrap_or(entry.size)
-}
-
 /// Writes the chunks of `range` that differ, and reads them back from the disk. Blocks the thread.
-fn copy_range(from: &Path, to: &Path, range: Range<u64>) -> anyhow::Result<()> {
-    if range.is_empty() {
-        return Ok(());
-    }
+fn copy_range(from: &Path, to: &Path, range: Range<u64>, free: &FreeSpace) -> anyhow::Result<()> {
     let drop_caches = || drop_page_cache(from).and_then(|()| drop_page_cache(to));
     let copy = || {
         drop_caches()?;
@@ -110,7 +170,8 @@ fn copy_range(from: &Path, to: &Path, range: Range<u64>) -> anyhow::Result<()> {
         let mut differs = |at: u64, repair: bool| {
             let length = usize::try_from(range.end - at).map_or(CHUNK_SIZE, |n| n.min(CHUNK_SIZE));
             let (wanted, found) = (&mut wanted[..length], &mut found[..length]);
-            source.read_exact_at(wanted, at)?;
+            free.read_chunk(&source, wanted, at)
+                .with_context(|| DamagedSource::new(from))?;
             // Writing to an unreadable sector makes the disk remap it.
             let differs = target.read_exact_at(found, at).is_err() || wanted != found;
             if differs && repair {

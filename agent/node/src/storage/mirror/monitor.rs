@@ -3,6 +3,7 @@
 //! This is a service of its own because it must open block devices, which the agent may not, and
 //! because the record must stay correct while the machine has no config or the agent is down.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ use machine_plan::storage::mirror::rebuild::{
 use machine_plan::storage::mirror::status::{ArrayMember, ObservedArray, RaidMemberState};
 
 use super::assembly::inspect_disks;
-use super::{DISKS_FILE, REQUEST_FILE, copy, read_json, record, runtime_file};
+use super::{
+    DISKS_FILE, RECORD_ERROR_FILE, REQUEST_FILE, copy, read_json, record, runtime_file, scrub,
+};
 use crate::host::boot_order;
 use crate::storage::disks::{self, table};
 use crate::storage::system_disks::SystemDisksLock;
@@ -29,6 +32,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a degraded mirror examines the disks even though no device has been added or removed.
 const RELIST_INTERVAL: Duration = Duration::from_secs(300);
 
+/// How long a spare must stay idle before its rebuild counts as stopped.
+const IDLE_SPARE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The file that keeps the `RebuildHistory` if the monitor restarts.
 const HISTORY_FILE: &str = "history.json";
 
@@ -39,6 +45,7 @@ const TABLE_BYTES: u64 = 1 << 20;
 #[derive(Default, PartialEq)]
 struct PolledState {
     members: Vec<Vec<ArrayMember>>,
+    broken: Vec<bool>,
     /// While the mirror is degraded: the kernel's sequence number of each block device.
     devices: Vec<String>,
     /// While the mirror is degraded: the number of relist intervals since boot.
@@ -54,6 +61,7 @@ impl PolledState {
         let arrays = &observed.arrays;
         let mut state = Self {
             members: arrays.iter().map(|array| array.members.clone()).collect(),
+            broken: arrays.iter().map(|array| array.broken).collect(),
             selectors: read_json(Path::new(MIRROR_SELECTORS_FILE)).unwrap_or_default(),
             request: files::read_per_boot_note(&runtime_file(REQUEST_FILE)),
             ..Self::default()
@@ -86,12 +94,19 @@ pub async fn run_mirror_monitor() -> anyhow::Result<()> {
         selectors: RebuildDiskSelectors::default(),
         history: read_json(&runtime_file(HISTORY_FILE)).unwrap_or_default(),
     };
-    let mut handled = None;
+    scrub::spawn(observed.record.mirror.clone()).context("cannot start the scrub's thread")?;
+    let (mut handled, mut idle_since) = (None, BTreeMap::new());
     loop {
         observed.arrays = raid::observe_arrays();
         observed.uptime = boot::uptime();
         // Use the disks that are already known, because listing a failing disk can take long.
         update_record(&mut observed);
+        if let Err(error) = retry_record() {
+            tracing::warn!("cannot report the state of the firmware's record: {error:#}");
+        }
+        if let Err(error) = release_idle_spares(&mut observed, &mut idle_since).await {
+            tracing::warn!("cannot end a stopped rebuild; retrying: {error:#}");
+        }
         let polled = PolledState::read(&observed);
         if handled.as_ref() != Some(&polled) {
             match handle_change(&mut observed, &polled).await {
@@ -110,6 +125,43 @@ fn update_record(observed: &mut MirrorObservation) {
         record::store(&updated);
         observed.record = updated;
     }
+}
+
+/// Repeats a failed write of the record, and passes the result to the agent.
+fn retry_record() -> anyhow::Result<()> {
+    let (error, note) = (record::retry_store(), runtime_file(RECORD_ERROR_FILE));
+    if error != files::read_per_boot_note(&note) {
+        match error {
+            Some(error) => files::write_per_boot_note(&note, &error)?,
+            None => files::remove_per_boot_note(&note)?,
+        }
+    }
+    Ok(())
+}
+
+/// Removes the target of a rebuild that md has given up, so that the array is degraded again and the
+/// rebuild can be retried. `idle_since` has the uptime at which each array's spare became idle.
+async fn release_idle_spares(
+    observed: &mut MirrorObservation,
+    idle_since: &mut BTreeMap<SystemVolume, Duration>,
+) -> anyhow::Result<()> {
+    for array in observed.arrays.clone() {
+        let Some(spare) = raid::idle_spare(&array) else {
+            idle_since.remove(&array.volume);
+            continue;
+        };
+        let since = *idle_since.entry(array.volume).or_insert(observed.uptime);
+        // An upgrade in progress counts on the members that it has found.
+        if observed.uptime >= since + IDLE_SPARE_TIMEOUT
+            && let Some(_lock) = SystemDisksLock::try_acquire()?
+        {
+            tracing::error!("the rebuild onto {spare} has stopped at an unreadable source sector");
+            idle_since.remove(&array.volume);
+            observed.record_idle_spare(array.volume, &spare);
+            raid::remove_spare(array.volume, &spare).await?;
+        }
+    }
+    Ok(())
 }
 
 enum Handled {
@@ -145,14 +197,19 @@ async fn handle_change(
         files::remove_per_boot_note(&runtime_file(REQUEST_FILE))?;
     }
     tracing::info!("rebuilding the mirror onto {}", plan.target);
-    let error = rebuild(&plan).await.err().map(|error| format!("{error:#}"));
-    if let Some(error) = &error {
-        tracing::error!(
-            "cannot rebuild the mirror onto {}: {error}",
-            plan.target.path
-        );
+    let history = &mut observed.history;
+    match rebuild(&plan).await {
+        Ok(()) => history.record_rebuild(&plan.target, None),
+        Err(error) => {
+            let (cause, target) = (format!("{error:#}"), &plan.target);
+            tracing::error!("cannot rebuild the mirror onto {}: {cause}", target.path);
+            if error.is::<copy::DamagedSource>() {
+                history.record_damaged_source(&plan.source, target, &cause);
+            } else {
+                history.record_rebuild(target, Some(cause));
+            }
+        }
     }
-    observed.history.record_rebuild(&plan.target, error);
     Ok(Handled::Partly)
 }
 
@@ -212,7 +269,10 @@ async fn rebuild(plan: &RebuildPlan) -> anyhow::Result<()> {
     let (source, target) = (Path::new(&plan.source.path), Path::new(&plan.target.path));
     if plan.erase {
         evict_members_of_other_disks(&plan.source).await?;
-        layout::partition_second_disk(target, &table::read_partitions(source).await?, &[]).await?;
+        let partitions = table::read_partitions(source)
+            .await
+            .with_context(|| copy::DamagedSource::new(source))?;
+        layout::partition_second_disk(target, &partitions, &[]).await?;
     }
     let mut os = None;
     if plan.volumes.contains(&SystemVolume::State) {

@@ -1,11 +1,12 @@
 //! Decides at boot which disks form each array of a mirror. An outdated disk is never a member.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use super::record::{MirrorRecord, RecordedDisk};
 use super::superblock::{DiskWithSuperblocks, MdSuperblock};
 use crate::storage::disks::Disk;
-use crate::storage::layout::SystemVolume;
+use crate::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
 
 /// The maximum number of reboots from an outdated disk into the current disk. Without a
 /// limit, firmware that ignores `BootNext` would reboot forever.
@@ -16,6 +17,9 @@ pub const MAX_REBOOTS_TO_UP_TO_DATE_DISK: u8 = 3;
 pub struct RaidAssemblyPlan {
     pub etcd: Vec<Disk>,
     pub state: Vec<Disk>,
+    /// The partly rebuilt disks that also join the arrays. [`plan_assembly`] leaves this empty,
+    /// because a reinstall must not use them.
+    pub resumed: BTreeMap<SystemVolume, Disk>,
 }
 
 impl RaidAssemblyPlan {
@@ -25,6 +29,40 @@ impl RaidAssemblyPlan {
             SystemVolume::Etcd => &self.etcd,
             SystemVolume::State => &self.state,
         }
+    }
+
+    /// Returns the disks whose rebuild can continue where the last boot left it. There are none if a
+    /// wipe is pending, because the wipe erases incomplete members without going through md.
+    pub fn resumable_rebuilds(
+        &self,
+        disks: &[DiskWithSuperblocks],
+        record: &MirrorRecord,
+    ) -> BTreeMap<SystemVolume, Disk> {
+        if self
+            .state
+            .iter()
+            .any(|disk| disk.partition(PENDING_WIPE_NAME).is_some())
+        {
+            return BTreeMap::new();
+        }
+        let resumable = |volume: SystemVolume| {
+            let [source] = self.members(volume) else {
+                return None;
+            };
+            let inspected = disks.iter().find(|one| one.disk == *source)?;
+            let complete = inspected.superblock(&record.mirror, volume)?;
+            let target = disks.iter().find(|one| {
+                let partial = one.superblock(&record.mirror, volume);
+                partial.is_some_and(|partial| complete.can_resume_rebuild_of(partial))
+                    && one.disk.partition(PENDING_WIPE_NAME).is_none()
+                    && os_slot_uuids(&one.disk).eq(os_slot_uuids(source))
+            })?;
+            Some((volume, target.disk.clone()))
+        };
+        SystemVolume::ALL
+            .into_iter()
+            .filter_map(resumable)
+            .collect()
     }
 
     /// Returns the record to store before the arrays are started.
@@ -37,6 +75,14 @@ impl RaidAssemblyPlan {
         });
         record.with_members(members.collect())
     }
+}
+
+fn os_slot_uuids(disk: &Disk) -> impl Iterator<Item = &str> {
+    let slots = disk
+        .partitions
+        .iter()
+        .filter(|part| part.name.starts_with("usr-"));
+    slots.map(|part| part.uuid.as_str())
 }
 
 /// The reason why an array is not started.
@@ -83,7 +129,11 @@ pub fn plan_assembly(
 ) -> Result<RaidAssemblyPlan, RaidAssemblyRefusal> {
     let state = choose_members(disks, record, SystemVolume::State, &[])?;
     let etcd = choose_members(disks, record, SystemVolume::Etcd, &state)?;
-    Ok(RaidAssemblyPlan { etcd, state })
+    Ok(RaidAssemblyPlan {
+        etcd,
+        state,
+        resumed: BTreeMap::new(),
+    })
 }
 
 /// A disk with a complete copy of a volume.

@@ -10,10 +10,11 @@ use machine_config::{DiskSelector, MachineConfig};
 use serde::{Deserialize, Serialize};
 
 use super::esp_uuid;
-use super::record::{MirrorRecord, RecordedDisk};
+use super::record::{MirrorRecord, RecordedDisk, describe_hardware};
 use super::selection::sector_size_mismatch;
 use super::status::{
-    ArrayState, MirrorDiskState, MirrorDiskStatus, ObservedArray, RaidMemberState,
+    ArrayState, FAILED_ARRAY_HINT, MirrorDiskState, MirrorDiskStatus, ObservedArray,
+    RaidMemberState,
 };
 use super::superblock::DiskWithSuperblocks;
 use crate::storage::disks::{Disk, DiskContents, matches_selector};
@@ -56,6 +57,8 @@ pub struct RebuildHistory {
     failed: BTreeSet<String>,
     /// The disks onto which a rebuild was attempted, each with the attempt's error if it had one.
     rebuilt: BTreeMap<String, Option<String>>,
+    /// The disks whose last rebuild could not read its source.
+    stopped: BTreeSet<String>,
     /// The uptime at which each attached disk was first seen.
     attached_at: BTreeMap<String, Duration>,
 }
@@ -68,12 +71,26 @@ impl RebuildHistory {
 
     /// Records that the kernel has stopped using a disk.
     pub fn record_failure(&mut self, disk: &Disk) {
+        self.stopped.remove(Self::key(disk));
         self.failed.insert(Self::key(disk).clone());
     }
 
     /// Records an attempt to rebuild the mirror onto a disk.
     pub fn record_rebuild(&mut self, disk: &Disk, error: Option<String>) {
+        self.stopped.remove(Self::key(disk));
         self.rebuilt.insert(Self::key(disk).clone(), error);
+    }
+
+    /// Records that the rebuild onto `target` has stopped through no fault of that disk.
+    pub fn record_damaged_source(&mut self, source: &Disk, target: &Disk, cause: &str) {
+        let name = describe_hardware(&source.model, &source.serial);
+        let error = format!("the source disk {name} is damaged ({cause})");
+        self.record_rebuild(target, Some(error));
+        self.stopped.insert(Self::key(target).clone());
+    }
+
+    fn is_stopped(&self, disk: &Disk) -> bool {
+        self.stopped.contains(Self::key(disk))
     }
 
     /// Records which disks are attached. Forgets the I/O errors of disks that are gone, because
@@ -183,6 +200,25 @@ impl MirrorObservation {
         degraded.map(|array| array.volume).collect()
     }
 
+    fn broken_volumes(&self) -> impl Iterator<Item = SystemVolume> {
+        let broken = self.arrays.iter().filter(|array| array.broken);
+        broken.map(|array| array.volume)
+    }
+
+    /// Records that md has given up the rebuild onto a partition. A target that fails becomes faulty
+    /// instead of a spare, so the cause is a read error on the source.
+    pub fn record_idle_spare(&mut self, volume: SystemVolume, partition: &str) {
+        let source = self.disk_in_sync(&[volume]).cloned();
+        let target = self
+            .attached()
+            .find(|disk| disk.has_partition_device(partition))
+            .cloned();
+        if let (Some(source), Some(target)) = (source, target) {
+            let cause = format!("unreadable sector in the {} volume", volume.name());
+            self.history.record_damaged_source(&source, &target, &cause);
+        }
+    }
+
     /// Returns the disks on which the kernel has marked a member as faulty.
     pub fn disks_with_faulty_members(&self) -> Vec<Disk> {
         let is_faulty = |state| state == Some(RaidMemberState::Faulty);
@@ -224,10 +260,15 @@ impl MirrorObservation {
     fn disk_state(&self, inspected: &DiskWithSuperblocks) -> MirrorDiskState {
         let disk = &inspected.disk;
         let is_faulty = |state| state == Some(RaidMemberState::Faulty);
-        if self.synced_volumes(disk).len() == SystemVolume::ALL.len() {
+        let synced = self.synced_volumes(disk);
+        if self.broken_volumes().any(|volume| synced.contains(&volume)) {
+            MirrorDiskState::Failed
+        } else if synced.len() == SystemVolume::ALL.len() {
             MirrorDiskState::InSync
         } else if self.lacking_volumes(disk).is_empty() {
             MirrorDiskState::Rebuilding
+        } else if self.history.is_stopped(disk) {
+            MirrorDiskState::RebuildStopped
         } else if self.history.contains(disk) || !self.volumes_where(disk, is_faulty).is_empty() {
             MirrorDiskState::Failed
         } else if !self.record.mirror.owns(disk) {
@@ -241,6 +282,10 @@ impl MirrorObservation {
 
     /// Returns the reason why not even an operator may erase this disk for a rebuild.
     fn replacement_refusal(&self, disk: &Disk) -> Option<String> {
+        if let Some(volume) = self.broken_volumes().next() {
+            let name = volume.name();
+            return Some(format!("the {name} array has failed; {FAILED_ARRAY_HINT}"));
+        }
         if self.degraded_volumes().is_empty() {
             return Some("the mirror is not missing a disk".to_owned());
         }
@@ -277,9 +322,20 @@ impl MirrorObservation {
     /// that an operator has allowed to be erased.
     pub fn plan_rebuild(&self, requested: Option<&str>) -> Option<RebuildPlan> {
         match requested {
-            Some(id) => self.plan_erase(|disk| disk.has_serial_or_wwn(id)),
+            _ if self.broken_volumes().next().is_some() => None,
+            Some(id) => {
+                let erase = self.plan_erase(|disk| disk.has_serial_or_wwn(id))?;
+                // A retry keeps an array that is already complete, because the source is failing.
+                let retry = self.plan_rejoin(|one| {
+                    one.disk == erase.target
+                        && self.history.is_stopped(&one.disk)
+                        && self.record.mirror.owns(&one.disk)
+                        && !self.has_diverged(one)
+                });
+                Some(retry.unwrap_or(erase))
+            }
             None => self
-                .plan_rejoin()
+                .plan_rejoin(|one| self.disk_state(one) == MirrorDiskState::Outdated)
                 .or_else(|| self.plan_erase(|disk| self.is_selected_and_empty(disk)))
                 .filter(|plan| !plan.erase || !self.may_become_a_pod_volume(&plan.target)),
         }
@@ -315,12 +371,11 @@ impl MirrorObservation {
         })
     }
 
-    fn plan_rejoin(&self) -> Option<RebuildPlan> {
+    fn plan_rejoin(&self, wanted: impl Fn(&DiskWithSuperblocks) -> bool) -> Option<RebuildPlan> {
         let degraded = self.degraded_volumes();
         let can_rejoin = |inspected: &&DiskWithSuperblocks| {
             let lacking = self.lacking_volumes(&inspected.disk);
-            self.disk_state(inspected) == MirrorDiskState::Outdated
-                && lacking.iter().all(|volume| degraded.contains(volume))
+            wanted(inspected) && lacking.iter().all(|volume| degraded.contains(volume))
         };
         let target = &self.disks.iter().find(can_rejoin)?.disk;
         Some(RebuildPlan {

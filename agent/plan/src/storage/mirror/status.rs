@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::record::describe_hardware;
+use super::scrub::ScrubStatus;
 use crate::storage::layout::SystemVolume;
 
 /// The state of one partition in a running array.
@@ -31,6 +32,9 @@ pub struct ObservedArray {
     pub members: Vec<ArrayMember>,
     /// The progress of a rebuild or resync, if one is running or waiting to run.
     pub sync_percent: Option<u32>,
+    /// Whether the last member has failed too. md keeps that member in sync, but rejects all writes
+    /// until the array is started again.
+    pub broken: bool,
 }
 
 /// The health of a RAID1 array.
@@ -69,6 +73,7 @@ impl ObservedArray {
     /// Derives the array's health from its members.
     pub fn state(&self) -> ArrayState {
         match self.count(RaidMemberState::InSync) {
+            _ if self.broken => ArrayState::Failed,
             0 => ArrayState::Failed,
             1 if self.count(RaidMemberState::Rebuilding) > 0 => ArrayState::Rebuilding,
             1 => ArrayState::Degraded,
@@ -79,7 +84,7 @@ impl ObservedArray {
 
     /// Whether the array survives the loss of a disk.
     pub fn is_redundant(&self) -> bool {
-        self.count(RaidMemberState::InSync) > 1
+        !self.broken && self.count(RaidMemberState::InSync) > 1
     }
 }
 
@@ -89,6 +94,8 @@ impl ObservedArray {
 pub enum MirrorDiskState {
     InSync,
     Rebuilding,
+    /// The rebuild onto this disk has stopped because the other disk is damaged.
+    RebuildStopped,
     /// The disk returned I/O errors in this boot, or could not be rebuilt.
     Failed,
     /// The disk is not attached.
@@ -107,6 +114,7 @@ impl MirrorDiskState {
         match self {
             Self::InSync => "in-sync",
             Self::Rebuilding => "rebuilding",
+            Self::RebuildStopped => "rebuild-stopped",
             Self::Failed => "failed",
             Self::Missing => "missing",
             Self::Outdated => "outdated",
@@ -134,14 +142,27 @@ pub struct MirrorDiskStatus {
     pub rebuild_error: Option<String>,
 }
 
+impl MirrorDiskStatus {
+    /// Returns the serial number, or else the WWN, or else the device path.
+    pub fn id(&self) -> &str {
+        let mut ids = [&self.serial, &self.wwn].into_iter();
+        ids.find(|id| !id.is_empty()).unwrap_or(&self.device)
+    }
+
+    pub(super) fn hardware(&self) -> String {
+        describe_hardware(&self.model, &self.serial)
+    }
+}
+
 /// The arrays and disks of a mirrored machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MirrorStatus {
     pub arrays: Vec<ObservedArray>,
     pub disks: Vec<MirrorDiskStatus>,
+    pub scrub: ScrubStatus,
 }
 
-/// The reason why a mirror would not survive the loss of a disk.
+/// A problem of a mirror that the machine reports as a condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MirrorProblem {
     /// The serial number of the affected disk, or "mirror" if it is unknown.
@@ -152,12 +173,21 @@ pub struct MirrorProblem {
 
 const REPLACE_HINT: &str = "attach an empty disk that matches machine.install.mirror, or run machinectl raid replace SERIAL; machinectl raid status lists the disks";
 
+/// The next step if an array has no working disk. A regular reboot may need to write to the array.
+pub const FAILED_ARRAY_HINT: &str = "power-cycle the machine with both disks attached; if the array fails again, replace both disks and install the machine again";
+
+/// The next step if a rebuild cannot read its source.
+pub const STOPPED_REBUILD_HINT: &str = "keep the source disk attached and back up the machine's data; to retry, run machinectl raid replace with the new disk's serial number; if the rebuild stops again, replace the source disk and install the machine again";
+
 impl MirrorStatus {
     /// Returns the mirror's problem, or `None` if both arrays are redundant.
     pub fn problem(&self) -> Option<MirrorProblem> {
         use MirrorDiskState::{Diverged, Failed, Missing, Outdated, Rebuilding};
         if self.arrays.iter().all(ObservedArray::is_redundant) {
             return None;
+        }
+        if let Some(problem) = self.failed_array().or_else(|| self.stopped_rebuild()) {
+            return Some(problem);
         }
         let cases = [
             (
@@ -176,7 +206,7 @@ impl MirrorStatus {
         ];
         let found = cases.into_iter().find_map(|(state, text, next_step)| {
             let disk = self.disks.iter().find(|disk| disk.state == state)?;
-            let name = describe_hardware(&disk.model, &disk.serial);
+            let name = disk.hardware();
             let cause = disk.rebuild_error.as_ref();
             let cause = cause.map_or(String::new(), |error| format!(" ({error})"));
             Some((
@@ -192,6 +222,38 @@ impl MirrorStatus {
             message: format!("{cause}; the machine would not survive the loss of its other disk"),
             next_step: next_step.to_owned(),
         })
+    }
+
+    fn failed_array(&self) -> Option<MirrorProblem> {
+        let array = self
+            .arrays
+            .iter()
+            .find(|array| array.state() == ArrayState::Failed)?;
+        Some(MirrorProblem {
+            object: "mirror".to_owned(),
+            message: format!(
+                "the {} array has failed: it has no working disk, and rejects all writes",
+                array.volume.name()
+            ),
+            next_step: FAILED_ARRAY_HINT.to_owned(),
+        })
+    }
+
+    fn stopped_rebuild(&self) -> Option<MirrorProblem> {
+        let find = |state: MirrorDiskState| self.disks.iter().find(|disk| disk.state == state);
+        let target = find(MirrorDiskState::RebuildStopped)?;
+        let cause = target.rebuild_error.as_ref()?;
+        let source = find(MirrorDiskState::InSync);
+        find(MirrorDiskState::Rebuilding)
+            .is_none()
+            .then(|| MirrorProblem {
+                object: source.map_or("mirror", MirrorDiskStatus::id).to_owned(),
+                message: format!(
+                    "the rebuild onto disk {} has stopped: {cause}",
+                    target.hardware()
+                ),
+                next_step: STOPPED_REBUILD_HINT.to_owned(),
+            })
     }
 
     /// Returns the disk that an operator has chosen as a replacement, or the reason for refusing it.

@@ -94,6 +94,15 @@ impl MdSuperblock {
         self.has_full_data_copy() && self.active_roles.len() == 1
     }
 
+    /// Whether `target` was being rebuilt from this member, and has missed no write since.
+    pub fn can_resume_rebuild_of(&self, target: &Self) -> bool {
+        target.rebuilding
+            && target.own_role().is_some()
+            && self.own_role() != target.own_role()
+            && self.active_roles == target.active_roles
+            && self.events == target.events
+    }
+
     /// Whether both members were in the array when it was last used. A power cut between the two
     /// superblock writes leaves the event counters one apart.
     pub fn is_in_sync_with(&self, other: &Self) -> bool {

@@ -2,6 +2,7 @@
 
 mod assembly;
 mod rebuild;
+mod scrub;
 mod selection;
 mod superblock;
 

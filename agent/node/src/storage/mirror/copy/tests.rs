@@ -1,7 +1,5 @@
 /// Tests that partition and copy loop devices with the same tools that the image contains.
 mod real {
-    use std::path::PathBuf;
-
     use machine_plan::storage::disks::{Disk, DiskContents};
     use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
 
@@ -34,11 +32,37 @@ name=state-reset
         run("mkfs.vfat", &[&parts[0]]);
         write_at(&parts[0], 60 << 20, &[fill; 100]);
         write_at(&parts[1], 0, &vec![fill; 1000 * 4096]);
-        write_at(
-            &parts[2],
-            VERITY_BLOCK_COUNT_OFFSET,
-            &1000_u64.to_le_bytes(),
+        let output = run(
+            "veritysetup",
+            &[
+                "format",
+                "--data-blocks=1000",
+                "--salt=00",
+                &parts[1],
+                &parts[2],
+            ],
         );
+        let line = output
+            .lines()
+            .find_map(|line| line.strip_prefix("Root hash:"));
+        let (data, tree) = line.unwrap().trim().split_at(32);
+        let path = disk.path().to_str().unwrap();
+        for (number, half) in [("2", data), ("3", tree)] {
+            let uuid = [0..8, 8..12, 12..16, 16..20, 20..32]
+                .map(|group: Range<usize>| &half[group])
+                .join("-");
+            run(
+                "sfdisk",
+                &[
+                    "--no-reread",
+                    "--no-tell-kernel",
+                    "--part-uuid",
+                    path,
+                    number,
+                    &uuid,
+                ],
+            );
+        }
         disk
     }
 
@@ -113,6 +137,32 @@ name=state-reset
                 "{target:?}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn corrupt_slot_neither_overwrites_a_good_copy_nor_stops_the_rebuild() {
+        for fill in [1, 2] {
+            let (first, second) = (image_disk(1), image_disk(fill));
+            write_at(&first.parts()[1], 5000, b"corrupt");
+            let copy = copy_os(first.path(), second.path()).await.unwrap();
+            copy.make_bootable().unwrap();
+            assert_eq!(std::fs::read(&second.parts()[1]).unwrap()[5000], fill);
+        }
+    }
+
+    #[test]
+    fn only_read_errors_are_blamed_on_the_source() {
+        let blames_source = |from: &str, to: &str| {
+            let copied = copy_range(
+                Path::new(from),
+                Path::new(to),
+                0..4096,
+                &FreeSpace::default(),
+            );
+            copied.unwrap_err().is::<DamagedSource>()
+        };
+        assert!(blames_source("/dev/null", "/dev/zero"));
+        assert!(!blames_source("/dev/urandom", "/dev/full"));
     }
 
     #[tokio::test]

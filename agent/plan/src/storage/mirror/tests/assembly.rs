@@ -180,3 +180,34 @@ fn record_has_a_stable_format_and_ignores_unknown_fields() {
         record(&["a"], &[])
     );
 }
+
+#[test]
+fn rebuild_resumes_only_if_its_target_has_missed_nothing() {
+    let resumed = |change: fn(&mut [DiskWithSuperblocks; 2])| {
+        let mut disks = [member("a", 0, 9, &[0, 1]), member("b", 1, 9, &[0, 1])];
+        for superblock in disks[1].superblocks.values_mut() {
+            superblock.rebuilding = true;
+        }
+        change(&mut disks);
+        let record = record(&["a"], &["b"]);
+        let mut plan = plan_assembly(&disks, &record).unwrap();
+        plan.resumed = plan.resumable_rebuilds(&disks, &record);
+        assert_eq!(plan.updated_record(&record), record);
+        plan.resumed.len()
+    };
+    assert_eq!(resumed(|_| {}), 2);
+    assert_eq!(resumed(|disks| disks[0] = member("a", 0, 10, &[0, 1])), 0);
+    assert_eq!(resumed(|disks| disks[0] = member("a", 0, 9, &[0])), 0);
+    assert_eq!(
+        resumed(|disks| disks[0].disk.partitions[2].name.push_str("-reset")),
+        0
+    );
+    let with_new_os = resumed(|disks| {
+        let partitions = &mut disks[0].disk.partitions;
+        partitions.push(DiskPartition {
+            name: "usr-2".to_owned(),
+            ..partitions[0].clone()
+        });
+    });
+    assert_eq!(with_new_os, 0);
+}

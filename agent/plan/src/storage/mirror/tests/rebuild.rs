@@ -27,11 +27,12 @@ fn array_member(serial: &str, volume: SystemVolume, state: RaidMemberState) -> A
 }
 
 /// A mirror that runs on disk `a` since disk `b` has left, with these other disks attached.
-fn degraded(others: &[DiskWithSuperblocks]) -> MirrorObservation {
+pub(super) fn degraded(others: &[DiskWithSuperblocks]) -> MirrorObservation {
     let array = |volume| ObservedArray {
         volume,
         members: vec![array_member("a", volume, RaidMemberState::InSync)],
         sync_percent: None,
+        broken: false,
     };
     MirrorObservation {
         record: record(&["a"], &["b"]),
@@ -68,10 +69,11 @@ fn planned(observed: &MirrorObservation, requested: Option<&str>) -> String {
         })
 }
 
-fn status(observed: &MirrorObservation) -> MirrorStatus {
+pub(super) fn status(observed: &MirrorObservation) -> MirrorStatus {
     MirrorStatus {
         arrays: observed.arrays.clone(),
         disks: observed.disk_statuses(None),
+        ..MirrorStatus::default()
     }
 }
 
@@ -300,5 +302,47 @@ fn nothing_is_erased_while_the_mirror_is_complete_or_no_disk_has_both_volumes() 
     )];
     for serial in ["a", "b", "c"] {
         assert_eq!(planned(&observed, Some(serial)), "nothing");
+    }
+}
+
+#[test]
+fn stopped_rebuild_names_its_source_and_is_retried_without_erasing_the_finished_array() {
+    let mut observed = degraded(&[uninspected(own_disk("c"))]);
+    let finished = array_member("c", SystemVolume::Etcd, RaidMemberState::InSync);
+    observed.arrays[0].members.push(finished);
+    observed.record_idle_spare(SystemVolume::State, "/dev/c-state");
+    let problem = status(&observed).problem().unwrap();
+    assert_eq!(problem.object, "a");
+    assert!(
+        problem
+            .message
+            .contains("source disk Acme X1 with serial a")
+    );
+    assert!(problem.next_step.contains("machinectl raid replace"));
+    assert_eq!(status(&observed).disks[1].state.as_str(), "rebuild-stopped");
+    assert_eq!(planned(&observed, None), "nothing");
+    assert!(status(&observed).validate_replacement_disk("c").is_ok());
+    let retry = observed.plan_rebuild(Some("c")).unwrap();
+    assert_eq!(
+        (retry.erase, retry.volumes),
+        (false, vec![SystemVolume::State])
+    );
+    observed
+        .history
+        .record_rebuild(&own_disk("c"), Some("cannot write".to_owned()));
+    assert_eq!(status(&observed).problem().unwrap().object, "c");
+}
+
+#[test]
+fn broken_array_is_failed_and_is_never_the_source_of_a_rebuild() {
+    let mut observed = degraded(&[member("b", 1, 7, &[0, 1]), empty("c")]);
+    observed.arrays[1].broken = true;
+    let mirror = status(&observed);
+    assert_eq!(mirror.arrays[1].state().as_str(), "failed");
+    assert_eq!(mirror.disks[0].state.as_str(), "failed");
+    assert!(mirror.problem().unwrap().next_step.contains("power-cycle"));
+    assert_eq!(observed.updated_record(), record(&["a"], &["b"]));
+    for requested in [None, Some("a"), Some("b"), Some("c")] {
+        assert_eq!(planned(&observed, requested), "nothing");
     }
 }
