@@ -10,13 +10,17 @@ use crate::time::parse_duration;
 /// Subcommands of `machinectl raid`.
 #[derive(Debug, Subcommand)]
 pub enum RaidCommand {
-    /// Show the state of each array and disk, and the progress of a rebuild.
+    /// Show the state of each array and disk, the progress of a rebuild, and the last scrub.
     Status(RaidStatusArgs),
     /// Erase a disk and rebuild a degraded mirror onto it.
     ///
     /// An empty disk that matches machine.install.mirror is rebuilt automatically, without this command. Another machine's system
     /// disk, and a disk that is in use, are never erased.
     Replace(ReplaceRaidDiskArgs),
+    /// Start a scrub, which reads both disks and repairs damaged data from the other disk.
+    ///
+    /// The scrub continues in the background; `raid status` shows its progress. Every mirror is also scrubbed automatically once a month.
+    Scrub(RaidScrubArgs),
 }
 
 /// Arguments of `machinectl raid status`.
@@ -28,6 +32,14 @@ pub struct RaidStatusArgs {
     /// Maximum time to wait.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration, requires = "wait")]
     pub timeout: Duration,
+    /// Output format.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// Arguments of `machinectl raid scrub`.
+#[derive(Debug, Args)]
+pub struct RaidScrubArgs {
     /// Output format.
     #[command(flatten)]
     pub output: OutputArgs,

@@ -1,12 +1,17 @@
-//! The `raid` commands, which show the mirrored system disks and replace a failed one.
+//! The `raid` commands, which show and scrub the mirrored system disks, and replace a failed one.
+
+mod scrub;
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use machine_plan::storage::disks::DisplaySize;
-use machine_plan::storage::mirror::status::{ArrayState, MirrorDiskState};
+use machine_plan::storage::mirror::status::{
+    ArrayState, FAILED_ARRAY_HINT, MirrorDiskState, STOPPED_REBUILD_HINT,
+};
 use machined_proto::v1::{
-    GetRaidStatusRequest, GetRaidStatusResponse, RaidArray, RaidDisk, ReplaceRaidDiskRequest,
+    GetRaidStatusRequest, GetRaidStatusResponse, RaidArray, RaidDisk, RaidScrub,
+    ReplaceRaidDiskRequest,
 };
 use serde_json::{Value, json};
 
@@ -21,21 +26,35 @@ use crate::{files, name, time};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+const LIST_DISKS_HINT: &str = "machinectl raid status lists the disks";
+
+struct MirrorReport {
+    status: GetRaidStatusResponse,
+    scrub: Option<RaidScrub>,
+}
+
 pub(super) async fn run(common: &GlobalArgs, command: RaidCommand) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     match command {
         RaidCommand::Status(args) => status(session, &args).await,
         RaidCommand::Replace(args) => replace(session, &args).await,
+        RaidCommand::Scrub(args) => scrub::start(session, &args).await,
     }
 }
 
 async fn status(session: &Session, args: &RaidStatusArgs) -> Result<(), Failure> {
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
-        if args.wait {
-            wait_until_in_sync(session, &target, args.timeout).await
+        let status = if args.wait {
+            wait_until_in_sync(session, &target, args.timeout).await?
         } else {
-            query_status(session, &target).await
-        }
+            query_status(session, &target).await?
+        };
+        let scrub = if status.arrays.is_empty() {
+            None
+        } else {
+            scrub::query(session, &target).await?
+        };
+        Ok::<_, Failure>(MirrorReport { status, scrub })
     })
     .await;
     let value = fleet::outcomes_to_json(&outcomes, status_to_json);
@@ -66,33 +85,55 @@ async fn wait_until_in_sync(
             Ok(status) if status.arrays.iter().any(|array| array.disks_in_sync < 2) => status,
             result => return PollOutcome::Finished(result),
         };
-        let refuse = |why: String| {
-            Err(Failure::failed(format!("{target}: {why}"))
-                .with_next_step("machinectl raid status lists the disks"))
+        let refuse = |why: String, next_step: &'static str| {
+            Err(Failure::failed(format!("{target}: {why}")).with_next_step(next_step))
         };
-        let is_rebuilding = |disk: &RaidDisk| disk.state == MirrorDiskState::Rebuilding.as_str();
-        let failed = status
-            .disks
-            .iter()
-            .find(|disk| !disk.rebuild_error.is_empty());
-        if let Some(disk) = failed.filter(|_| !status.disks.iter().any(is_rebuilding)) {
-            return PollOutcome::Finished(refuse(format!(
-                "the rebuild onto {} failed: {}",
-                disk.device, disk.rebuild_error
-            )));
+        if let Some((why, next_step)) = reason_to_stop_waiting(&status) {
+            return PollOutcome::Finished(refuse(why, next_step));
         }
         let state = |array: &RaidArray| (array.name.clone(), describe_array(array));
         PollOutcome::Pending {
             states: status.arrays.iter().map(state).collect(),
-            on_timeout: refuse(format!(
-                "the mirror was not in sync within {}",
-                time::format_duration(timeout)
-            )),
+            on_timeout: refuse(
+                format!(
+                    "the mirror was not in sync within {}",
+                    time::format_duration(timeout)
+                ),
+                LIST_DISKS_HINT,
+            ),
         }
     };
     ProgressPrinter::new(target.label())
         .poll_until_finished("the mirror to be in sync", POLL_INTERVAL, timeout, attempt)
         .await
+}
+
+/// Returns the cause and the next step if the mirror will not get in sync without an operator.
+fn reason_to_stop_waiting(status: &GetRaidStatusResponse) -> Option<(String, &'static str)> {
+    let mut arrays = status.arrays.iter();
+    if let Some(array) = arrays.find(|array| array.state == ArrayState::Failed.as_str()) {
+        return Some((
+            format!("the {} array has failed", array.name),
+            FAILED_ARRAY_HINT,
+        ));
+    }
+    let is_rebuilding = |disk: &RaidDisk| disk.state == MirrorDiskState::Rebuilding.as_str();
+    if status.disks.iter().any(is_rebuilding) {
+        return None;
+    }
+    let disk = status
+        .disks
+        .iter()
+        .find(|disk| !disk.rebuild_error.is_empty())?;
+    let why = format!(
+        "the rebuild onto {} failed: {}",
+        disk.device, disk.rebuild_error
+    );
+    if disk.state == MirrorDiskState::RebuildStopped.as_str() {
+        Some((why, STOPPED_REBUILD_HINT))
+    } else {
+        Some((why, LIST_DISKS_HINT))
+    }
 }
 
 fn describe_array(array: &RaidArray) -> String {
@@ -125,9 +166,9 @@ fn disk_note(disk: &RaidDisk) -> String {
     }
 }
 
-fn format_status(outcomes: &[MachineOutcome<GetRaidStatusResponse>]) -> String {
+fn format_status(outcomes: &[MachineOutcome<MirrorReport>]) -> String {
     let (mut arrays, mut disks) = (Vec::new(), Vec::new());
-    for (node, status) in fleet::successes(outcomes) {
+    for (node, MirrorReport { status, .. }) in fleet::successes(outcomes) {
         if status.arrays.is_empty() {
             arrays.push([node, "-", "not mirrored", "-"].map(str::to_owned).to_vec());
         }
@@ -172,10 +213,14 @@ fn format_status(outcomes: &[MachineOutcome<GetRaidStatusResponse>]) -> String {
             disks,
         ));
     }
+    let scrubs = fleet::successes(outcomes)
+        .filter_map(|(node, report)| Some((node, report.scrub.as_ref()?)));
+    tables.extend(scrub::format_scrubs(scrubs));
     tables.join("\n")
 }
 
-fn status_to_json(status: &GetRaidStatusResponse) -> Value {
+fn status_to_json(report: &MirrorReport) -> Value {
+    let status = &report.status;
     let arrays = status.arrays.iter().map(|array| {
         json!({
             "name": array.name, "state": array.state,
@@ -189,7 +234,10 @@ fn status_to_json(status: &GetRaidStatusResponse) -> Value {
             "replacementRefusal": disk.replacement_refusal, "rebuildError": disk.rebuild_error,
         })
     });
-    json!({ "arrays": arrays.collect::<Value>(), "disks": disks.collect::<Value>() })
+    json!({
+        "arrays": arrays.collect::<Value>(), "disks": disks.collect::<Value>(),
+        "scrub": report.scrub.as_ref().map(scrub::to_json),
+    })
 }
 
 async fn replace(session: &Session, args: &ReplaceRaidDiskArgs) -> Result<(), Failure> {
@@ -249,11 +297,14 @@ fn confirm(serial: &str) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    fn outcome(name: &str, status: GetRaidStatusResponse) -> MachineOutcome<GetRaidStatusResponse> {
+    fn outcome(name: &str, status: GetRaidStatusResponse) -> MachineOutcome<MirrorReport> {
         let (name, host, port) = (None, name.to_owned(), 50000);
         MachineOutcome {
             target: Target { name, host, port },
-            result: Ok(status),
+            result: Ok(MirrorReport {
+                status,
+                scrub: None,
+            }),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests the API calls that report and repair a mirror.
 
 use machine_plan::storage::mirror::status::{MirrorDiskState, MirrorDiskStatus, MirrorStatus};
+use machined_proto::v1::raid_scrub_service_client::RaidScrubServiceClient;
 use machined_proto::v1::raid_service_client::RaidServiceClient;
 
 use super::*;
@@ -39,8 +40,8 @@ async fn replacement_is_requested_and_audited_only_for_an_allowed_disk() {
     );
 
     *served.control.mirror.lock().unwrap() = Some(MirrorStatus {
-        arrays: Vec::new(),
         disks: vec![disk("new", None), disk("used", Some("the disk is in use"))],
+        ..MirrorStatus::default()
     });
     for (serial, why) in [
         ("used", "the disk is in use"),
@@ -60,4 +61,33 @@ async fn replacement_is_requested_and_audited_only_for_an_allowed_disk() {
         served.audit().last().unwrap()["object"],
         "disk new (/dev/new)"
     );
+}
+
+#[tokio::test]
+async fn scrub_is_requested_only_on_a_mirror() {
+    let served = start_api().await;
+    let certificate = cluster().client("alice", "machined:operator");
+    let mut client =
+        RaidScrubServiceClient::new(channel(served.address, Some(&certificate)).await.unwrap().0);
+    let refused = client.start_raid_scrub(v1::StartRaidScrubRequest {}).await;
+    assert_eq!(refused.unwrap_err().code(), Code::FailedPrecondition);
+
+    let mut mirror = MirrorStatus {
+        disks: vec![disk("a", None)],
+        ..MirrorStatus::default()
+    };
+    mirror
+        .scrub
+        .record
+        .disks
+        .entry("a".to_owned())
+        .or_default()
+        .add(2, None);
+    *served.control.mirror.lock().unwrap() = Some(mirror);
+    let started = client.start_raid_scrub(v1::StartRaidScrubRequest {}).await;
+    assert_eq!(
+        started.unwrap().into_inner().scrub.unwrap().read_errors[0].count,
+        2
+    );
+    assert_eq!(*served.control.calls.lock().unwrap(), ["scrub"]);
 }
