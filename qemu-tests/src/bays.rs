@@ -26,6 +26,38 @@ impl NvmeDisk {
         }
     }
 
+    /// Makes the sectors at these byte offsets unreadable until their 4 KiB block is written, as on a
+    /// real disk. The disk must not be attached to a running machine.
+    ///
+    /// The present file becomes the backing file of a new overlay, with QEMU's `blkdebug` driver in
+    /// between. Blocks that have been written are in the overlay, and no longer reach that driver.
+    pub fn add_bad_sectors(&self, offsets: &[u64]) -> anyhow::Result<()> {
+        let mut base = std::path::absolute(&self.file)?;
+        while base.exists() {
+            base.as_mut_os_string().push(".base");
+        }
+        std::fs::rename(&self.file, &base)?;
+        let rule =
+            |at: &u64| json!({"event": "none", "iotype": "read", "errno": 5, "sector": at / 512});
+        let rules: Vec<_> = offsets.iter().map(rule).collect();
+        let image = json!({"driver": "qcow2", "file": {"driver": "file", "filename": base}});
+        let faulty = json!({"driver": "blkdebug", "inject-error": rules, "image": image});
+        let backing = format!("json:{}", json!({"driver": "raw", "file": faulty}));
+        let file = self.file.display().to_string();
+        let args = [
+            "create",
+            "-fqcow2",
+            "-ocluster_size=4096",
+            "-Fraw",
+            "-b",
+            &backing,
+            &file,
+        ];
+        let result = crate::run(Path::new("qemu-img"), &args, &[], 60)?;
+        anyhow::ensure!(result.code == 0, "{}", result.stderr);
+        Ok(())
+    }
+
     /// A rebuild writes gigabytes of zeros, which must not fill the host's disk.
     fn drive(&self) -> String {
         let (id, file) = (&self.serial, self.file.display());

@@ -1,5 +1,7 @@
 //! Tests a machine whose system disk is mirrored on two NVMe disks.
 
+#[path = "long_mirror/bad_sectors.rs"]
+mod bad_sectors;
 #[path = "long_mirror/disk_health.rs"]
 mod disk_health;
 

@@ -49,7 +49,7 @@ pub use import::{ImportCommand, ImportKubeadmArgs, ImportTalosArgs, MachineRole}
 pub use install::{CreateInstallerImageArgs, InstallArgs};
 pub use logs::{EventsArgs, LogsArgs};
 pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
-pub use raid::{RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
+pub use raid::{RaidCommand, RaidScrubArgs, RaidStatusArgs, ReplaceRaidDiskArgs};
 pub use reset::{ResetArgs, WipeTarget};
 pub(crate) use rollout::parse_gate;
 pub use rollout::{RolloutCommand, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs};

@@ -19,6 +19,7 @@ use machined_proto::v1::gate_service_client::GateServiceClient;
 use machined_proto::v1::host_service_client::HostServiceClient;
 use machined_proto::v1::key_rotation_service_client::KeyRotationServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
+use machined_proto::v1::raid_scrub_service_client::RaidScrubServiceClient;
 use machined_proto::v1::raid_service_client::RaidServiceClient;
 use machined_proto::v1::rollout_service_client::RolloutServiceClient;
 use rustls::ClientConfig;
@@ -236,6 +237,11 @@ impl ApiConnection {
     /// Returns a gRPC client for the host diagnostics.
     pub fn host_client(&self) -> HostServiceClient<Channel> {
         HostServiceClient::new(self.channel.clone())
+    }
+
+    /// Returns a gRPC client for the RAID scrub service.
+    pub fn raid_scrub_client(&self) -> RaidScrubServiceClient<Channel> {
+        RaidScrubServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the RAID service.

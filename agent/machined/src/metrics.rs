@@ -39,6 +39,7 @@ pub fn render(
     );
     all.extend(pressure_metrics(pressure));
     all.extend(mirror.into_iter().flat_map(raid_metrics));
+    all.extend(mirror.into_iter().flat_map(scrub_metrics));
     all.push(ca_expiry_metric(cas));
     all.push(unfinished_rotation_metric(rotations));
     encode(all)
@@ -371,6 +372,33 @@ fn unfinished_rotation_metric(rotations: &KeyRotationState) -> Metric {
     )
 }
 
+fn scrub_metrics(mirror: &MirrorStatus) -> [Metric; 3] {
+    let record = &mirror.scrub.record;
+    let errors = mirror
+        .read_errors()
+        .map(|(disk, errors)| (vec![("disk", disk.id().to_owned())], number(errors.total)));
+    let progress = record
+        .position
+        .map(|_| f64::from(mirror.scrub.percent) / 100.0);
+    [
+        counter(
+            "machined_raid_read_errors",
+            "Read errors and corrupt OS slots on a disk of the mirror.",
+            errors.collect(),
+        ),
+        gauge(
+            "machined_raid_scrub_finished_seconds",
+            "Unix time at which the last scrub finished, or 0.",
+            unlabeled(seconds(record.finished_ms)),
+        ),
+        gauge(
+            "machined_raid_scrub_ratio",
+            "Progress of the scrub, from 0 to 1.",
+            progress.map(unlabeled).unwrap_or_default(),
+        ),
+    ]
+}
+
 fn raid_metrics(mirror: &MirrorStatus) -> [Metric; 2] {
     let (mut in_sync, mut progress) = (Vec::new(), Vec::new());
     for array in &mirror.arrays {
@@ -508,8 +536,9 @@ mod tests {
                     .map(member)
                     .into(),
                 sync_percent: Some(25),
+                broken: false,
             }],
-            disks: Vec::new(),
+            ..MirrorStatus::default()
         };
         let board = StatusBoard::default();
         let text = render(
@@ -522,6 +551,7 @@ mod tests {
         for line in [
             "machined_raid_disks_in_sync{array=\"state\"} 1",
             "machined_raid_sync_ratio{array=\"state\"} 0.25",
+            "machined_raid_scrub_finished_seconds 0",
         ] {
             assert!(text.contains(line), "{text}");
         }

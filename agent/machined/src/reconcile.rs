@@ -226,7 +226,7 @@ impl Reconciler {
         {
             self.extensions.request_sync();
         }
-        conditions.extend(mirror::degraded_condition());
+        conditions.extend(mirror::mirror_conditions());
         conditions.extend(ca_expiry_conditions(&entry.bundle, unix_seconds()));
         conditions.extend(unfinished_rotation_conditions(&self.ledger.key_rotation()));
         conditions.extend(encryption::encryption_conditions());

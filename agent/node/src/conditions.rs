@@ -69,6 +69,10 @@ pub enum ConditionKind {
     DiskNotWiped,
     /// A mirrored system disk has failed, is missing or is being rebuilt.
     RaidDegraded,
+    /// A mirrored system disk has had unreadable or corrupt data since its last clean scrub.
+    RaidReadErrors,
+    /// The firmware has not stored the record of a mirror's current disks.
+    RaidRecordFailed,
     /// The TPM could not unlock an encrypted volume in this boot.
     RecoveryKeyUsed,
     /// The TPM or the config's recovery key does not unlock an encrypted volume.
@@ -90,7 +94,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 38] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::DiskUnhealthy,
@@ -119,6 +123,8 @@ impl ConditionKind {
         Self::UpgradeFailed,
         Self::DiskNotWiped,
         Self::RaidDegraded,
+        Self::RaidReadErrors,
+        Self::RaidRecordFailed,
         Self::RecoveryKeyUsed,
         Self::DiskKeyFailed,
         Self::SeedHasSecrets,
@@ -161,6 +167,8 @@ impl ConditionKind {
             Self::UpgradeFailed => "upgrade-failed",
             Self::DiskNotWiped => "disk-not-wiped",
             Self::RaidDegraded => "raid-degraded",
+            Self::RaidReadErrors => "raid-read-errors",
+            Self::RaidRecordFailed => "raid-record-failed",
             Self::RecoveryKeyUsed => "recovery-key-used",
             Self::DiskKeyFailed => "disk-key-failed",
             Self::SeedHasSecrets => "seed-has-secrets",
@@ -252,6 +260,10 @@ impl ConditionKind {
                 "the reset did not wipe the disk, so it still has its data: reset again with --disk SERIAL, or erase it elsewhere"
             }
             Self::RaidDegraded => "replace the failed disk; machinectl raid status lists the disks",
+            Self::RaidReadErrors => "run machinectl raid scrub; if errors recur, replace the disk",
+            Self::RaidRecordFailed => {
+                "remove any failed disk, then reboot, which lets the firmware reclaim its variable storage; if the problem persists, delete unused boot entries in the firmware's setup"
+            }
             Self::RecoveryKeyUsed => {
                 "unless disk-key-failed is reported too, the TPM has been enrolled again; if you did not clear or replace the TPM, find out who did; a reboot ends this condition"
             }

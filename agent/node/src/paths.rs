@@ -22,6 +22,8 @@ pub const ROLLOUT_RELEASE_DIR: &str = "/var/lib/machined/rollout";
 pub const EXTENSIONS_DIR: &str = "/var/lib/machined/extensions";
 /// The directory of verified etcd backups.
 pub const BACKUPS_DIR: &str = "/var/lib/machined/backups";
+/// The progress and findings of a mirror's scrub.
+pub const MIRROR_SCRUB_FILE: &str = "/var/lib/machined/scrub.json";
 /// The `network-config` of the NoCloud seed, as UTF-8.
 pub const SEED_NETWORK_CONFIG_FILE: &str = "/var/lib/machined/seed-network-config";
 

@@ -126,6 +126,7 @@ const EXAMPLES: &[CommandExamples] = &[
     ("raid", &["machinectl raid status", "machinectl raid replace S64GNX0T -n cp1"]),
     ("raid status", &["machinectl raid status", "machinectl raid status -n cp1 --wait"]),
     ("raid replace", &["machinectl raid replace S64GNX0T -n cp1 --dry-run", "machinectl raid replace S64GNX0T -n cp1"]),
+    ("raid scrub", &["machinectl raid scrub -n cp1"]),
     ("reset", &["machinectl reset -n w1 --dry-run", "machinectl reset -n w1 --disk S64GNX0T", "machinectl reset -n cp1,cp2,cp3 --wipe everything --force --yes"]),
     ("cancel", &["machinectl cancel -n w1"]),
     ("context", &["machinectl context list", "machinectl context use demo"]),

@@ -107,6 +107,7 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.MachineService/ListNodes", READER),
     ("/machine.v1.RolloutService/GetRollout", READER),
     ("/machine.v1.RaidService/GetRaidStatus", READER),
+    ("/machine.v1.RaidScrubService/GetRaidScrub", READER),
     ("/machine.v1.KeyRotationService/GetKeyRotation", READER),
     (
         "/machine.v1.ExtensionService/ListExtensions",
@@ -138,6 +139,7 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.HostService/StaticPodLogs", OPERATOR),
     ("/machine.v1.RolloutService/PauseRollout", OPERATOR),
     ("/machine.v1.RolloutService/AbortRollout", OPERATOR),
+    ("/machine.v1.RaidScrubService/StartRaidScrub", OPERATOR),
 ];
 
 /// Returns the access required for the method at this request path.

@@ -174,6 +174,8 @@ pub trait SystemDiskControl: Send + Sync {
     fn mirror_status(&self) -> Option<MirrorStatus>;
     /// Requests a rebuild onto the disk with this serial number or WWN, without waiting for it.
     fn request_disk_replacement(&self, serial_or_wwn: &str) -> Result<(), NodeError>;
+    /// Requests a scrub of the mirror, without waiting for it.
+    fn request_scrub(&self) -> Result<(), NodeError>;
 }
 
 /// Reports whether the machine's components have picked up rotated keys.

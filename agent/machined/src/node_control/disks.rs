@@ -16,6 +16,10 @@ impl SystemDiskControl for RealNodeControl {
         mirror::observe_mirror()
     }
 
+    fn request_scrub(&self) -> Result<(), NodeError> {
+        mirror::request_scrub()
+    }
+
     fn request_disk_replacement(&self, serial_or_wwn: &str) -> Result<(), NodeError> {
         mirror::request_disk_replacement(serial_or_wwn)
     }

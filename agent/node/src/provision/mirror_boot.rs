@@ -48,6 +48,11 @@ pub async fn assemble_mirror_at_boot() -> anyhow::Result<()> {
     if let Some(broken) = equalise_boot_partitions(&plan.state).await {
         plan.state.retain(|disk| *disk != broken);
     }
+    plan.resumed = plan.resumable_rebuilds(&found.disks, &found.record);
+    if let Err(error) = update_resumed_boot_partition(&plan).await {
+        tracing::warn!("cannot resume the rebuild, which will start over: {error:#}");
+        plan.resumed.remove(&SystemVolume::State);
+    }
     found.start_arrays(&plan).await?;
     firmware::delete_variable(REDIRECT_COUNT_VARIABLE);
     firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
@@ -166,6 +171,17 @@ async fn leave_outdated_system(booted: &Disk, current: &[Disk]) -> anyhow::Resul
         booted.path
     ));
     Err(programs::force_reboot().await)
+}
+
+/// Gives a partly rebuilt disk the current boot entries, which every member of the state array must
+/// have. Fails if the rebuild was interrupted before the disk became bootable.
+async fn update_resumed_boot_partition(plan: &RaidAssemblyPlan) -> anyhow::Result<()> {
+    let Some(target) = plan.resumed.get(&SystemVolume::State) else {
+        return Ok(());
+    };
+    let source = MountedEsp::mount(esp_device(&plan.state[0])?).await?;
+    let target = MountedEsp::mount_second_esp(esp_device(target)?).await?;
+    mirror::copy_boot_partition(&source, &target)
 }
 
 /// Completes a change that reached only one boot partition before a power cut. Returns a disk whose

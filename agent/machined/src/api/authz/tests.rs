@@ -75,6 +75,8 @@ fn every_api_method_requires_the_expected_role() {
             ("machine.v1.GateService", "CheckGates") => ADMIN,
             ("machine.v1.RaidService", "GetRaidStatus") => READER,
             ("machine.v1.RaidService", "ReplaceRaidDisk") => ADMIN,
+            ("machine.v1.RaidScrubService", "GetRaidScrub") => READER,
+            ("machine.v1.RaidScrubService", "StartRaidScrub") => OPERATOR,
             ("machine.v1.KeyRotationService", "GetKeyRotation") => READER,
             (
                 "machine.v1.KeyRotationService",

@@ -9,6 +9,7 @@ use machined_proto::v1::gate_service_server::GateServiceServer;
 use machined_proto::v1::host_service_server::HostServiceServer;
 use machined_proto::v1::key_rotation_service_server::KeyRotationServiceServer;
 use machined_proto::v1::machine_service_server::MachineServiceServer;
+use machined_proto::v1::raid_scrub_service_server::RaidScrubServiceServer;
 use machined_proto::v1::raid_service_server::RaidServiceServer;
 use machined_proto::v1::rollout_service_server::RolloutServiceServer;
 use tokio::sync::Semaphore;
@@ -65,6 +66,8 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let disk_health =
         DiskHealthServiceServer::new(DiskHealthApi).max_decoding_message_size(SMALL_MESSAGE_LIMIT);
+    let scrub = RaidScrubServiceServer::new(RaidApi(parts.clone()))
+        .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let keys = KeyRotationServiceServer::new(KeyRotationApi(parts.clone()));
     let keys = MessageSizeLimitRouter {
         small: keys.clone().max_decoding_message_size(SMALL_MESSAGE_LIMIT),
@@ -110,6 +113,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .add_service(rollouts)
         .add_service(gates)
         .add_service(raid)
+        .add_service(scrub)
         .add_service(keys)
         .add_service(extensions)
         .add_service(health_service);
@@ -122,6 +126,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .with_service_name("machine.v1.RolloutService")
         .with_service_name("machine.v1.GateService")
         .with_service_name("machine.v1.RaidService")
+        .with_service_name("machine.v1.RaidScrubService")
         .with_service_name("machine.v1.KeyRotationService")
         .with_service_name("machine.v1.ExtensionService")
         .with_service_name("grpc.health.v1.Health")
