@@ -12,6 +12,10 @@ pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<Stri
 }
 
 fn is_used(device: &BlockDevice, mapped: &[&str]) -> bool {
+    // Drivers such as TopoLVM create logical volumes on the node's own disks.
+    if device.r#type == "lvm" {
+        return false;
+    }
     let mut mountpoints = device.mountpoints.iter().flatten();
     mountpoints.any(|path| is_csi_path(path))
         || mapped.contains(&device.kname.as_str())
@@ -44,6 +48,16 @@ mod tests {
 
     fn device(name: &str, mountpoints: &[&str], children: Vec<Value>) -> Value {
         json!({"kname": name, "path": format!("/dev/{name}"), "type": "disk", "ro": false, "mountpoints": mountpoints, "children": children})
+    }
+
+    #[test]
+    fn disks_of_a_volume_group_are_not_pod_volumes() {
+        let published = "/var/lib/kubelet/pods/1234/volumes/kubernetes.io~csi/pvc-1/mount";
+        let mut volume = device("dm-1", &[published], vec![]);
+        volume["type"] = "lvm".into();
+        let disks = json!([device("sdb", &[], vec![volume]), device("sdc", &[], vec![])]);
+        let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
+        assert!(find_csi_disks(&disks, "").is_empty());
     }
 
     #[test]
