@@ -10,6 +10,7 @@ mod records;
 mod retention;
 mod set;
 mod state;
+pub mod storage;
 #[cfg(test)]
 mod tests;
 

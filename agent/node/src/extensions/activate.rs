@@ -10,6 +10,7 @@ use machine_plan::extensions::{
     ExtensionState, ExtensionTrial, WorkingSet, describe_incompatibility,
 };
 
+use super::storage::{ZFS_IMPORT_UNIT, ZFS_MOUNT_UNIT};
 use super::{ExtensionStore, TrustedKeys, merge};
 use crate::boot;
 use crate::host::journal::to_truncated_single_line;
@@ -115,7 +116,13 @@ async fn merge_set(
     let (mut manifests, mut layers) = (Vec::new(), Vec::new());
     for (name, id) in &report.set.0 {
         match mount_verified(store, id, level, keys, &manifests).await {
-            Ok((manifest, layer)) => {
+            Ok((mut manifest, layer)) => {
+                // machined-storage.service imports and mounts the pools instead.
+                if name == "zfs" {
+                    manifest
+                        .units
+                        .retain(|unit| unit != ZFS_IMPORT_UNIT && unit != ZFS_MOUNT_UNIT);
+                }
                 manifests.push(manifest);
                 layers.push(layer);
             }

@@ -4,12 +4,33 @@ use std::path::Path;
 
 use machine_plan::extensions::{ActivationReport, ExtensionCheck, ExtensionHealth, ExtensionState};
 
+use super::ExtensionStore;
+use super::storage::{ZFS_IMPORT_UNIT, storage_conditions};
 use crate::conditions::{Condition, ConditionKind};
 use crate::host::is_module_loaded;
 use crate::host::systemd::Systemd;
 
 /// Runs the checks of the extensions in `report`. Check commands ran only once, during the activation.
 pub async fn sample_extension_health(
+    systemd: &Systemd,
+    report: Option<ActivationReport>,
+) -> ExtensionHealth {
+    let has_zfs = report.iter().any(|one| one.merged.contains_key("zfs"));
+    let mut health = sample_manifest_checks(systemd, report).await;
+    if has_zfs {
+        let passes = ExtensionStore::default().storage_report().has_all_pools;
+        let why = "a ZFS pool is not imported; see machinectl logs machined-storage";
+        health.record(
+            "zfs",
+            ExtensionCheck::Unit(ZFS_IMPORT_UNIT),
+            passes,
+            Some(why),
+        );
+    }
+    health
+}
+
+async fn sample_manifest_checks(
     systemd: &Systemd,
     report: Option<ActivationReport>,
 ) -> ExtensionHealth {
@@ -85,6 +106,7 @@ pub async fn extension_conditions(systemd: &Systemd, state: &ExtensionState) -> 
         )
     });
     conditions.extend(refusal);
+    conditions.extend(storage_conditions());
     let Some(report) = state.report.as_ref().filter(|report| report.is_finished) else {
         return conditions;
     };
@@ -96,7 +118,7 @@ pub async fn extension_conditions(systemd: &Systemd, state: &ExtensionState) -> 
             message,
         ));
     }
-    let health = sample_extension_health(systemd, Some(report.clone())).await;
+    let health = sample_manifest_checks(systemd, Some(report.clone())).await;
     for name in report.merged.keys() {
         let failing = health
             .failing

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use machine_plan::extensions::storage::StorageReport;
 use machine_plan::extensions::{
     ActivationAttempts, ActivationReport, ExtensionSet, ExtensionState, ExtensionTrial, WorkingSet,
 };
@@ -21,6 +22,7 @@ const TRIAL_FILE: &str = "trial.json";
 const ATTEMPTS_FILE: &str = "attempts.json";
 
 const REPORT_FILE: &str = "report.json";
+const STORAGE_REPORT_FILE: &str = "storage.json";
 const REBOOT_REQUEST_FILE: &str = "reboot.json";
 
 /// Tells the privileged helper which set a reboot is to try. It lasts until that reboot.
@@ -77,6 +79,7 @@ impl ExtensionStore {
             stored: self.list(),
             working_sets: self.working_sets().collect(),
             report: self.report(),
+            storage: self.storage_report(),
             trial: self.trial(),
             boot: boot::boot_id(),
             ..ExtensionState::default()
@@ -129,6 +132,14 @@ impl ExtensionStore {
 
     pub(crate) fn save_report(&self, report: &ActivationReport) -> io::Result<()> {
         write_json(&self.runtime_dir.join(REPORT_FILE), report)
+    }
+
+    pub(super) fn storage_report(&self) -> StorageReport {
+        read_json(&self.runtime_dir.join(STORAGE_REPORT_FILE)).unwrap_or_default()
+    }
+
+    pub(super) fn save_storage_report(&self, report: &StorageReport) -> io::Result<()> {
+        write_json(&self.runtime_dir.join(STORAGE_REPORT_FILE), report)
     }
 
     pub fn reboot_request(&self) -> Option<RebootRequest> {

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use machine_plan::extensions::storage::StoragePlan;
 use machine_plan::extensions::{
     DEFAULT_SET_FILE, ExtensionSet, ExtensionState, ExtensionTrial, WorkingSet,
     describe_incompatibility,
@@ -71,6 +72,7 @@ pub async fn activate_booted_set() -> anyhow::Result<()> {
         of_entry.unwrap_or_else(default),
         trusted_keys(&entry.bundle.config),
     );
+    extensions::write_storage_settings(&StoragePlan::new(&entry.bundle.config, &[]))?;
     extensions::activate(&ExtensionStore::default(), &state, set, &keys).await
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::storage::StorageReport;
 use super::{
     ActivationReport, ExtensionSet, ExtensionTrial, MissingExtensions, RuntimeHandler,
     StoredExtension, WorkingSet, choose_builds,
@@ -23,6 +24,7 @@ pub struct ExtensionState {
     pub stored: Vec<StoredExtension>,
     pub working_sets: BTreeMap<OsVersion, WorkingSet>,
     pub report: Option<ActivationReport>,
+    pub storage: StorageReport,
     pub trial: Option<ExtensionTrial>,
     /// The ID of this boot.
     pub boot: String,
@@ -40,7 +42,7 @@ pub struct ExtensionFacts {
     /// The version of each active extension, by name.
     pub versions: BTreeMap<String, String>,
     pub runtime_handlers: BTreeMap<String, RuntimeHandler>,
-    /// Whether the machine booted without an extension that it should have.
+    /// Whether the machine booted without an extension that it should have, or lacks an extension's storage.
     pub is_incomplete: bool,
     /// Whether this boot's set has yet to pass its health checks.
     pub on_trial: bool,
@@ -190,7 +192,7 @@ impl ExtensionState {
             runtime_handlers: merged()
                 .flat_map(|(_, extension)| extension.runtime_handlers.clone())
                 .collect(),
-            is_incomplete: self.wanted_at_boot.iter().any(is_missed),
+            is_incomplete: self.wanted_at_boot.iter().any(is_missed) || self.storage.needs_taint(),
             on_trial: self.is_set_on_trial(),
         }
     }

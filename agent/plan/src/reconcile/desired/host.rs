@@ -3,6 +3,7 @@
 use machine_config::MachineConfig;
 
 use super::DesiredUnit;
+use crate::extensions::storage::{STORAGE_PLAN_FILE, STORAGE_UNIT, StoragePlan};
 use crate::extensions::{DEFAULT_SET_FILE, EXTENSIONS_UNIT};
 use crate::facts::HostFacts;
 use crate::network::ethernet::ETHERNET_UNIT;
@@ -12,7 +13,7 @@ use crate::render::files::RenderedFile;
 // Each systemd unit with the path prefix of the files that it reads. The network comes first, so
 // that the machine stays reachable for a corrected config even if a later unit fails. Extensions
 // come next, because they may bring the modules, rules and drivers that the later units need.
-const UNIT_CONFIG_PATHS: [(&str, &str); 15] = [
+const UNIT_CONFIG_PATHS: [(&str, &str); 16] = [
     ("systemd-networkd.service", "/etc/systemd/network/"),
     (EXTENSIONS_UNIT, "/etc/machined-extensions/"),
     ("systemd-modules-load.service", "/etc/modules-load.d/"),
@@ -23,6 +24,7 @@ const UNIT_CONFIG_PATHS: [(&str, &str); 15] = [
         "systemd-timesyncd.service",
         "/etc/systemd/timesyncd.conf.d/",
     ),
+    (STORAGE_UNIT, "/etc/machined-storage/"),
     ("machined-volumes.service", "/etc/machined/"),
     ("machined-devices.service", "/etc/udev/rules.d/"),
     ("machined-watchdog.service", "/etc/systemd/system.conf.d/"),
@@ -46,6 +48,9 @@ pub(super) fn host_units_and_files(
     files.extend(
         default_set.map(|set| RenderedFile::world_readable(DEFAULT_SET_FILE, format!("{set}\n"))),
     );
+    let active: Vec<_> = facts.extensions.versions.keys().cloned().collect();
+    let storage = StoragePlan::new(config, &active).to_json();
+    files.extend(storage.map(|text| RenderedFile::world_readable(STORAGE_PLAN_FILE, text)));
     let mut unit = |(name, prefix): (&'static str, &'static str)| {
         let (unit_files, others) = files.drain(..).partition(|f| f.path.starts_with(prefix));
         files = others;
