@@ -1,5 +1,8 @@
 //! Tests system extensions on a machine that boots through its firmware. `extensions.sh` builds the files.
 
+#[path = "long_extensions/zfs_pools.rs"]
+mod zfs_pools;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -141,6 +144,12 @@ impl TestMachine {
             .console(&format!("machined: activated the extensions {names}"), 600)?;
         self.vm.forget_console();
         Ok(())
+    }
+
+    fn until_pools_are_imported(&mut self) -> anyhow::Result<()> {
+        self.until_activated("zfs")?;
+        let wait = "until grep -qs 'hasAllPools.:true' /run/machined-extensions/storage.json; do sleep 2; done";
+        self.vm.sh(wait, 300).map(drop)
     }
 
     fn ensure_prints(&mut self, command: &str, expected: &str) -> anyhow::Result<()> {
@@ -290,16 +299,16 @@ fn extension_that_crashes_the_kernel_is_rolled_back() -> anyhow::Result<()> {
 fn zfs_pool_survives_an_upgrade_and_a_rollback() -> anyhow::Result<()> {
     let test_dir = TestDir::new("extension-zfs")?;
     let mut machine = TestMachine::enrol(&test_dir, "zfs", false)?;
-    machine.until_activated("zfs")?;
+    machine.until_pools_are_imported()?;
     machine.ensure_prints(&format!("zpool create -m /var/tank tank {DATA_DISK} && echo first >/var/tank/file && echo created-$?"), "created-0")?;
     machine.machinectl(&["upgrade", &built("next/0.0.1.release")?])?;
-    machine.until_activated("zfs")?;
+    machine.until_pools_are_imported()?;
     machine.ensure_prints(
         "echo second >>/var/tank/file; echo $(findmnt -no FSTYPE /var/tank; cat /var/tank/file)",
         "zfs first second",
     )?;
     machine.machinectl(&["rollback"])?;
-    machine.until_activated("zfs")?;
+    machine.until_pools_are_imported()?;
     let check = ". /etc/os-release; echo $IMAGE_VERSION $(findmnt -no FSTYPE /var/tank; cat /var/tank/file; zpool status -x)";
     machine.ensure_prints(check, "0.0.0 zfs first second all pools are healthy")?;
     machine.ensure_state_was_clean()?;
