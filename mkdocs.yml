@@ -73,6 +73,7 @@ nav:
           - operations/extensions.md
           - operations/nvidia.md
           - operations/build-extension.md
+          - operations/storage-extensions.md
       - Upgrade:
           - operations/upgrade.md
           - operations/rollback.md

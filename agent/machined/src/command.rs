@@ -34,6 +34,8 @@ pub enum Command {
     KernelArguments,
     /// Merges and activates this boot's extensions.
     Extensions,
+    /// Imports ZFS pools, and monitors the storage of extensions.
+    Storage,
     /// Runs the health checks of a trial boot.
     Trial,
     Release(ReleaseStep),
@@ -74,6 +76,7 @@ impl Command {
             ["ethernet"] => Self::Ethernet,
             ["kernel-arguments"] => Self::KernelArguments,
             ["extensions"] => Self::Extensions,
+            ["storage"] => Self::Storage,
             ["trial"] => Self::Trial,
             ["release", "write"] => Self::Release(ReleaseStep::Write),
             ["release", "check"] => Self::Release(ReleaseStep::Check),
@@ -120,6 +123,7 @@ impl Command {
             Self::Ethernet => runtime.block_on(ethernet::apply_configured_settings()),
             Self::KernelArguments => runtime.block_on(kernel_arguments::apply_kernel_arguments()),
             Self::Extensions => runtime.block_on(extension_boot::activate_booted_set()),
+            Self::Storage => runtime.block_on(machine_node::extensions::run_storage_monitor()),
             Self::Trial => runtime.block_on(trial::run_trial()),
             Self::Release(step) => runtime.block_on(release::run_release_step(step)),
             Self::Accepts => release::run_config_compatibility_check(),

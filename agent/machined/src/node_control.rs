@@ -30,13 +30,14 @@ use crate::status::StatusBoard;
 use crate::wake::WakeSignal;
 
 /// The systemd units that the API lists and can restart.
-const MANAGED_SERVICES: [&str; 13] = [
+const MANAGED_SERVICES: [&str; 14] = [
     "containerd.service",
     ETCD_UNIT,
     "haproxy.service",
     "keepalived.service",
     "kubelet.service",
     "machined-firewall.service",
+    "machined-storage.service",
     "machined-volumes.service",
     "machined-readyz.service",
     "machined.service",

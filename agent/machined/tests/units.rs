@@ -31,6 +31,8 @@ const MAX_EXPOSURE: [(&str, f32); 39] = [
     ("machined-watchdog.service", 8.4),
     // This unit mounts over the host's /usr, and loads the kernel modules of extensions.
     ("machined-extensions.service", 9.4),
+    // This unit mounts ZFS datasets for the whole host, and may fetch their keys from a URL.
+    ("machined-storage.service", 9.0),
     // These units freeze and thaw every file system, so they need the host's view of all mounts.
     ("qemu-guest-agent.service", 6.1),
     ("machined-thaw.service", 5.9),

@@ -9,7 +9,7 @@ use super::hardware::{IscsiSection, SwapSection, WatchdogSection};
 use super::install::{DataVolumeSection, EncryptionSection, InstallSection};
 use super::network::NetworkSection;
 use super::syslog::SyslogSection;
-use crate::types::{Role, TaintEffect};
+use crate::types::{Role, StorageSettings, TaintEffect};
 
 /// Settings for this machine only.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -62,6 +62,9 @@ pub(crate) struct MachineSection {
     /// The machine refuses to upgrade or roll back to an OS version for which it lacks one of them.
     #[serde(default)]
     pub(crate) extensions: Vec<String>,
+    /// Settings for the `zfs`, `lvm` and `multipath` extensions.
+    #[serde(default)]
+    pub(crate) storage: StorageSettings,
     /// Extra kernel arguments, for example `intel_iommu=on`. They apply at the next boot. Arguments that the image depends on are refused.
     /// If the machine fails to boot with them three times, it boots without them.
     #[serde(default)]

@@ -23,6 +23,7 @@ mod network;
 mod revoked_clients;
 mod runtime;
 mod secrets;
+mod storage;
 mod subnets;
 mod swap;
 mod syslog;
@@ -181,6 +182,12 @@ pub(crate) fn validate_machine_config(
     );
     let hardware = HardwareSettings {
         kernel_arguments: machine.kernel_arguments,
+        storage: storage::validate(
+            machine.storage,
+            &machine.extensions,
+            &at.key("storage"),
+            report,
+        ),
         extensions: extensions::validate(machine.extensions, &at.key("extensions"), report),
         udev_rules: machine.udev_rules,
         watchdog,

@@ -9,6 +9,8 @@ pub struct HardwareSettings {
     pub kernel_arguments: Vec<String>,
     /// The names of the system extensions, sorted.
     pub extensions: Vec<String>,
+    /// The settings of the storage extensions.
+    pub storage: super::StorageSettings,
     /// Extra udev rules, one rule per entry.
     pub udev_rules: Vec<String>,
     /// The watchdog timeout after which an unresponsive machine is rebooted. `None` disables the

@@ -20,6 +20,7 @@ mod revoked_client;
 mod role;
 mod runtime;
 mod san;
+mod storage;
 mod syslog;
 mod version;
 mod virtual_ip;
@@ -50,6 +51,10 @@ pub use runtime::{
     RegistryMirror, RegistryTlsSettings,
 };
 pub use san::SubjectAltName;
+pub use storage::{
+    LvmSettings, MultipathDevice, MultipathMatch, MultipathSettings, StorageSettings, ZfsPool,
+    ZfsSettings, is_pool_mount_path,
+};
 pub use syslog::SyslogSettings;
 pub use version::KubernetesVersion;
 pub use virtual_ip::VirtualIp;

@@ -214,6 +214,17 @@ pub const ROWS: &[Row] = &[
         ],
     },
     Row {
+        settings: &["machine.storage"],
+        component: "ZFS, LVM, multipathd",
+        immediately: "the condition `extension-failed` names a rejected setting, and `multipathd` is not reloaded; a missing pool or volume group taints the node, with the condition `volume-missing`",
+        after_boot: "same, but `multipathd` uses the valid settings",
+        when_removed: "reverted immediately; pools stay imported and expected, and volume groups stay active",
+        tests: &[(
+            "agent/node/src/extensions/storage/device_mapper.rs",
+            "removed_settings_restore_the_file_of_the_extension",
+        )],
+    },
+    Row {
         settings: &["machine.iscsi"],
         component: "iscsid",
         immediately: VALIDATED,

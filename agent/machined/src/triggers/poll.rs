@@ -67,6 +67,7 @@ async fn read(before: &PolledState) -> PolledState {
     let mut disk_conditions = encryption::encryption_conditions();
     disk_conditions.extend(disk_health_conditions());
     disk_conditions.extend(mirror::mirror_conditions());
+    disk_conditions.extend(machine_node::extensions::storage_conditions());
     let addresses = interfaces::host_addresses().into_iter().collect();
     let nameservers = interfaces::upstream_dns_servers();
     let routes = routes::observe_pod_routes()

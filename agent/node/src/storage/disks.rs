@@ -39,7 +39,7 @@ const COLUMNS: &str = "NAME,KNAME,PATH,TYPE,SIZE,LOG-SEC,MODEL,SERIAL,WWN,TRAN,R
 const INSTALLER_LABEL: &str = "MACHINED";
 
 /// Name prefixes of virtual block devices.
-const VIRTUAL_PREFIXES: [&str; 5] = ["drbd", "nbd", "rbd", "ublk", "zram"];
+const VIRTUAL_PREFIXES: [&str; 6] = ["drbd", "nbd", "rbd", "ublk", "zd", "zram"];
 
 /// Network transports. Only a running system can reach such disks, so they are pod volumes and
 /// never boot disks.

@@ -44,7 +44,7 @@ pub const VIRTUAL_IP_UNIT: &str = "keepalived.service";
 /// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
 /// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
 /// only if it starts with [`render::MANAGED_HOSTS_TOML_HEADER`].
-pub const MANAGED_PATH_PATTERNS: [&str; 25] = [
+pub const MANAGED_PATH_PATTERNS: [&str; 26] = [
     render::TRUSTED_CAS_FILE,
     render::MODULE_PARAMETERS_FILE,
     "/etc/systemd/network/09-machined-*.network",
@@ -55,6 +55,7 @@ pub const MANAGED_PATH_PATTERNS: [&str; 25] = [
     render::UDEV_RULES_FILE,
     render::WATCHDOG_DROP_IN_FILE,
     render::ISCSI_INITIATOR_FILE,
+    crate::extensions::storage::STORAGE_PLAN_FILE,
     render::SWAP_SIZE_FILE,
     render::ETHERNET_SETTINGS_FILE,
     render::SYSLOG_FILES[0],

@@ -37,6 +37,7 @@ const KNOWN: &[(&str, bool)] = &[
     ("machined-reset@stay.service", false),
     ("machined-scan@processes.service", false),
     ("machined-scan@usage.service", false),
+    ("machined-storage.service", false),
     ("systemd-journald.service", true),
     ("systemd-modules-load.service", true),
     ("systemd-networkd.service", true),
