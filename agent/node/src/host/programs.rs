@@ -15,6 +15,17 @@ pub async fn run(
     input: &str,
     timeout: Duration,
 ) -> anyhow::Result<String> {
+    run_with_error_parser(program, arguments, input, timeout, |_| None).await
+}
+
+/// Like [`run`], but fails with the error that `parse` finds in the whole of stderr, if there is one.
+pub async fn run_with_error_parser(
+    program: &str,
+    arguments: &[&str],
+    input: &str,
+    timeout: Duration,
+    parse: fn(&str) -> Option<anyhow::Error>,
+) -> anyhow::Result<String> {
     let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::piped())
@@ -36,13 +47,18 @@ pub async fn run(
         .with_context(|| format!("cannot read the output of {program}"))?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
+        if let Some(error) = parse(&stderr) {
+            return Err(error);
+        }
         let last = error_line(&stderr);
         bail!(
             "{program}: {}",
             last.unwrap_or("failed without an error message")
         );
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    // The output may be a key, so it is not copied.
+    Ok(String::from_utf8(output.stdout)
+        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
 /// Returns the last message in `stderr`. After its message, `nft` prints the command and a line

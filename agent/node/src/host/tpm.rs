@@ -22,6 +22,59 @@ pub(crate) fn is_present() -> bool {
     Path::new(DEVICE).exists()
 }
 
+/// A TPM response code that an operator can act on. systemd reports all of them as "State not recoverable".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum TpmError {
+    #[error(
+        "the TPM has an owner password and no storage root key (TPM error 0x9a2); clear the TPM in the firmware's settings"
+    )]
+    OwnerPassword,
+    #[error(
+        "the TPM is in dictionary attack lockout (TPM error 0x921); leave the machine on until the lockout ends"
+    )]
+    Lockout,
+    #[error("the TPM has been cleared or replaced since the key was sealed (TPM error 0x1df)")]
+    OtherRootKey,
+    #[error(
+        "the TPM has no storage root key, so it may have been cleared or replaced (TPM error 0x18b)"
+    )]
+    NoRootKey,
+}
+
+/// Finds the response code that the TPM library has logged.
+fn parse_tpm_error(stderr: &str) -> Option<anyhow::Error> {
+    let known = [
+        ("(0x000009a2)", TpmError::OwnerPassword),
+        ("(0x00000921)", TpmError::Lockout),
+        ("(0x000001df)", TpmError::OtherRootKey),
+        ("(0x0000018b)", TpmError::NoRootKey),
+    ];
+    let (_, error) = known.into_iter().find(|(code, _)| stderr.contains(*code))?;
+    Some(error.into())
+}
+
+/// Runs a program that may use the TPM. If another system has evicted the storage root key, recreates
+/// that key and retries: the TPM derives the same key again unless it has been cleared.
+pub(crate) async fn run(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<String> {
+    let result = run_once(program, arguments, input).await;
+    let cause = result
+        .as_ref()
+        .err()
+        .and_then(|error| error.downcast_ref::<TpmError>());
+    if cause != Some(&TpmError::NoRootKey) {
+        return result;
+    }
+    if let Err(error) = run_once("/usr/lib/systemd/systemd-tpm2-setup", &["--early=yes"], "").await
+    {
+        tracing::warn!("cannot recreate the TPM's storage root key: {error:#}");
+    }
+    run_once(program, arguments, input).await
+}
+
+async fn run_once(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<String> {
+    programs::run_with_error_parser(program, arguments, input, TPM_TIMEOUT, parse_tpm_error).await
+}
+
 /// Encrypts at most 1 MiB of text so that only this TPM can decrypt it, whatever the machine boots.
 pub(crate) async fn seal(text: &Secret) -> anyhow::Result<String> {
     // The PCR list is set to empty. By default, systemd binds the data to PCR 7.

@@ -122,13 +122,13 @@ impl LuksDevice {
     ) -> anyhow::Result<String> {
         let device = self.0.display().to_string();
         let arguments = [&["--batch-mode"], action, &[&device], arguments].concat();
-        programs::run("cryptsetup", &arguments, input, TPM_TIMEOUT).await
+        tpm::run("cryptsetup", &arguments, input).await
     }
 
     async fn cryptenroll(&self, arguments: &[&str], input: &str) -> anyhow::Result<()> {
         let device = self.0.display().to_string();
         let arguments = [arguments, &[&device]].concat();
-        programs::run("systemd-cryptenroll", &arguments, input, TPM_TIMEOUT)
+        tpm::run("systemd-cryptenroll", &arguments, input)
             .await
             .map(drop)
     }

@@ -361,4 +361,22 @@ mod real {
         assert_eq!(report.errors.len(), 1);
         assert!(std::fs::read(DEVICE).unwrap() == damaged && prompt.shown.is_empty());
     }
+
+    async fn tpm_tool(command: &str) {
+        let arguments: Vec<_> = command
+            .split(' ')
+            .chain(["--tcti=device:/dev/tpmrm0"])
+            .collect();
+        tpm::run("tpm2", &arguments, "").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn evicted_root_key_is_recreated_and_a_cleared_tpm_is_named() {
+        let (mut tpm, luks) = formatted_volume().await;
+        tpm_tool("evictcontrol -c 0x81000001").await;
+        luks.open_with_tpm(None).await.unwrap();
+        tpm.clear();
+        let error = format!("{:#}", luks.open_with_tpm(None).await.unwrap_err());
+        assert!(error.contains("has been cleared or replaced"), "{error}");
+    }
 }
