@@ -1,12 +1,14 @@
-//! Seals data to the machine's TPM, with `systemd-creds`.
+//! Seals data to the machine's TPM, and runs the programs that use it.
+
+mod sealed_key;
 
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
 use machine_pki::Secret;
 
 use crate::host::programs;
+pub(crate) use sealed_key::SealedKey;
 
 /// The kernel's resource manager for a TPM 2.0. A TPM 1.2 has none.
 const DEVICE: &str = "/dev/tpmrm0";
@@ -14,8 +16,17 @@ const DEVICE: &str = "/dev/tpmrm0";
 /// Timeout for one use of the TPM. Some TPMs need a minute to generate their storage key.
 pub(crate) const TPM_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Sealed data carries this name, and is rejected under any other.
-const NAME_OPTION: &str = "--name=machined";
+/// The options with which `systemd-cryptenroll` adds a TPM slot, given a passphrase on stdin. The PCR
+/// options are set to empty. By default, systemd binds the key to PCR 7 or to a PCR policy installed
+/// on the machine.
+pub(crate) const ENROL_OPTIONS: [&str; 6] = [
+    "--unlock-key-file=/dev/stdin",
+    "--tpm2-device=auto",
+    "--tpm2-pcrs=",
+    "--tpm2-pcrlock=",
+    "--tpm2-public-key=",
+    "--tpm2-with-pin=no",
+];
 
 /// Whether the kernel has found a TPM 2.0.
 pub(crate) fn is_present() -> bool {
@@ -75,45 +86,30 @@ async fn run_once(program: &str, arguments: &[&str], input: &str) -> anyhow::Res
     programs::run_with_error_parser(program, arguments, input, TPM_TIMEOUT, parse_tpm_error).await
 }
 
-/// Encrypts at most 1 MiB of text so that only this TPM can decrypt it, whatever the machine boots.
-pub(crate) async fn seal(text: &Secret) -> anyhow::Result<String> {
-    // The PCR list is set to empty. By default, systemd binds the data to PCR 7.
-    let arguments = [
-        "encrypt",
-        NAME_OPTION,
-        "--with-key=tpm2",
-        "--tpm2-pcrs=",
-        "-",
-        "-",
-    ];
-    programs::run("systemd-creds", &arguments, text.expose(), TPM_TIMEOUT).await
-}
-
-/// Decrypts the result of [`seal`].
-pub(crate) async fn unseal(sealed: &str) -> anyhow::Result<Secret> {
-    let arguments = ["decrypt", NAME_OPTION, "-", "-"];
-    let text = programs::run("systemd-creds", &arguments, sealed, TPM_TIMEOUT).await?;
-    Ok(Secret::new(text))
-}
-
-/// Checks that the machine has a TPM that can seal and unseal data.
-pub(crate) async fn check_works() -> anyhow::Result<()> {
-    ensure!(is_present(), "no TPM 2.0 was found");
-    let sample = Secret::new("test".to_owned());
-    let sealed = seal(&sample).await.context("the TPM cannot seal a key")?;
-    let unsealed = unseal(&sealed)
+/// Decrypts text that an earlier release has sealed with `systemd-creds`.
+pub(crate) async fn unseal_credential(sealed: &str) -> anyhow::Result<Secret> {
+    let arguments = ["decrypt", "--name=machined", "-", "-"];
+    run("systemd-creds", &arguments, sealed)
         .await
-        .context("the TPM cannot unseal a key")?;
-    ensure!(unsealed == sample, "the TPM has returned a wrong key");
-    Ok(())
+        .map(Secret::new)
+}
+
+/// Checks that the machine has a TPM that can seal and unseal a LUKS key.
+pub(crate) async fn check_works() -> anyhow::Result<()> {
+    SealedKey::generate().await.map(drop)
 }
 
 /// Fails with advice for the operator unless the TPM can protect encrypted disks.
 pub async fn require_for_encryption() -> anyhow::Result<()> {
+    let advice = if is_present() {
+        "repair the TPM"
+    } else {
+        "turn on the TPM in the firmware's settings, add a virtual TPM to the VM"
+    };
     check_works().await.map_err(|error| {
         anyhow::anyhow!(
             "machine.encryption needs a working TPM 2.0: {error:#}\n\
-             next: turn on the TPM in the firmware's settings, add a virtual TPM to the VM, or remove machine.encryption"
+             next: {advice}, or remove machine.encryption"
         )
     })
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod luks;
 mod monitor;
+pub(crate) mod sealed;
 pub(crate) mod seed;
 #[cfg(test)]
 mod tests;

@@ -106,6 +106,19 @@ impl TestTpm {
         self.power_on();
     }
 
+    /// Seals text as earlier releases did. A power cut afterwards counts towards the TPM's lockout.
+    pub(crate) async fn seal_credential(text: &str) -> anyhow::Result<String> {
+        let arguments = [
+            "encrypt",
+            "--name=machined",
+            "--with-key=tpm2",
+            "--tpm2-pcrs=",
+            "-",
+            "-",
+        ];
+        crate::host::tpm::run("systemd-creds", &arguments, text).await
+    }
+
     /// Changes every PCR that the firmware and the boot loader use, as an update may.
     pub(crate) fn extend_boot_pcrs() {
         let no_terminal = rustix::fs::OFlags::NOCTTY.bits().cast_signed();

@@ -14,6 +14,7 @@ use crate::durable;
 use crate::host::tpm;
 use crate::ledger::ConfigSubmission;
 use crate::provision::install::state::PreInstallFiles;
+use crate::storage::encryption::sealed::SealedText;
 use crate::storage::layout::MirrorSpec;
 use crate::upgrade::boot_loader::esp::MountedEsp;
 
@@ -62,23 +63,27 @@ impl FirstConfig {
 pub(super) enum StoredConfig {
     Plain(FirstConfig),
     /// A [`FirstConfig`] that only this machine's TPM can decrypt.
+    TpmSealed(SealedText),
+    /// The same from an earlier release, as a systemd credential.
     Sealed(String),
 }
 
 impl StoredConfig {
     pub async fn seal(config: &FirstConfig) -> anyhow::Result<Self> {
-        let sealed = tpm::seal(&Secret::new(serde_json::to_string(config)?)).await;
-        let sealed = sealed.context(
-            "cannot seal the config to the TPM, which takes at most 1 MiB including the audit log; apply large manifests with a later config",
-        );
-        sealed.map(Self::Sealed)
+        let text = Secret::new(serde_json::to_string(config)?);
+        let sealed = SealedText::seal(&text).await;
+        sealed
+            .map(Self::TpmSealed)
+            .context("cannot seal the config to the TPM")
     }
 
     pub async fn open(&self) -> anyhow::Result<FirstConfig> {
-        match self {
-            Self::Plain(config) => Ok(config.clone()),
-            Self::Sealed(sealed) => Ok(serde_json::from_str(tpm::unseal(sealed).await?.expose())?),
-        }
+        let text = match self {
+            Self::Plain(config) => return Ok(config.clone()),
+            Self::TpmSealed(sealed) => sealed.unseal().await?,
+            Self::Sealed(sealed) => tpm::unseal_credential(sealed).await?,
+        };
+        Ok(serde_json::from_str(text.expose())?)
     }
 }
 
@@ -146,6 +151,22 @@ pub(in crate::provision) fn erase_request(root: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    mod real {
+        use super::*;
+        use crate::testing::tpm::TestTpm;
+
+        #[tokio::test]
+        async fn first_config_from_an_earlier_release_still_opens() {
+            let mut device = TestTpm::enter_root();
+            device.power_on();
+            let config = r#"{"text":"a config","by":"admin","sentMs":null,"carried":{}}"#;
+            let sealed = TestTpm::seal_credential(config).await.unwrap();
+            let stored: StoredConfig =
+                serde_json::from_value(serde_json::json!({ "sealed": sealed })).unwrap();
+            assert_eq!(stored.open().await.unwrap().text.expose(), "a config");
+        }
+    }
 
     #[test]
     fn erasing_a_conversion_request_overwrites_the_keys_in_it() {

@@ -365,21 +365,10 @@ impl LuksDevice {
                 let removed = self.cryptenroll(&["--wipe-slot=tpm2"], "").await;
                 removed.context("cannot remove the previous TPM's key")
             }
-            KeySlotStep::EnrolTpm => {
-                // The PCR options are set to empty. By default, systemd binds the key to PCR 7 or to a
-                // PCR policy installed on the machine.
-                let options = [
-                    "--unlock-key-file=/dev/stdin",
-                    "--tpm2-device=auto",
-                    "--tpm2-pcrs=",
-                    "--tpm2-pcrlock=",
-                    "--tpm2-public-key=",
-                    "--tpm2-with-pin=no",
-                ];
-                self.cryptenroll(&options, passphrase)
-                    .await
-                    .context("cannot enrol the TPM")
-            }
+            KeySlotStep::EnrolTpm => self
+                .cryptenroll(&tpm::ENROL_OPTIONS, passphrase)
+                .await
+                .context("cannot enrol the TPM"),
         }
     }
 }

@@ -105,6 +105,7 @@ mod real {
 
     use super::super::luks::has_luks_header;
     use super::super::monitor::check_keys;
+    use super::super::sealed::SealedText;
     use super::super::unlock::{KeyPrompt, LockedVolume};
     use super::*;
     use crate::host::{programs, tpm};
@@ -156,10 +157,10 @@ mod real {
     async fn both_keys_open_a_new_volume_and_a_firmware_update_does_not_lock_it() {
         let (_tpm, luks) = formatted_volume().await;
         let config = Secret::new("a first config ".repeat(50_000));
-        let sealed = tpm::seal(&config).await.unwrap();
+        let sealed = SealedText::seal(&config).await.unwrap();
         TestTpm::extend_boot_pcrs();
         luks.open_with_tpm(None).await.unwrap();
-        assert_eq!(tpm::unseal(&sealed).await.unwrap(), config);
+        assert_eq!(sealed.unseal().await.unwrap(), config);
         assert!(opens(&luks, "old").await && !opens(&luks, "new").await);
         assert!(has_luks_header(luks.path()).unwrap());
     }
@@ -378,5 +379,40 @@ mod real {
         tpm.clear();
         let error = format!("{:#}", luks.open_with_tpm(None).await.unwrap_err());
         assert!(error.contains("has been cleared or replaced"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn tpm_with_an_owner_password_is_refused_only_without_a_root_key() {
+        let (_tpm, _) = formatted_volume().await;
+        tpm_tool("changeauth -c owner secret").await;
+        tpm::require_for_encryption().await.unwrap();
+        tpm_tool("evictcontrol -c 0x81000001 -P secret").await;
+        let error = tpm::require_for_encryption().await.unwrap_err().to_string();
+        assert!(
+            error.contains("owner password") && !error.contains("turn on"),
+            "{error}"
+        );
+    }
+
+    #[tokio::test]
+    async fn probe_causes_no_lockout_and_works_during_one() {
+        let (mut tpm, _) = formatted_volume().await;
+        for _ in 0..5 {
+            tpm::require_for_encryption().await.unwrap();
+            tpm.cut_power();
+            tpm.power_on();
+        }
+        // swtpm allows three failures, and the probes must have used none of them.
+        for _ in 0..3 {
+            TestTpm::seal_credential("text").await.unwrap();
+            tpm.cut_power();
+            tpm.power_on();
+        }
+        let error = TestTpm::seal_credential("text")
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("lockout"), "{error}");
+        tpm::require_for_encryption().await.unwrap();
     }
 }
