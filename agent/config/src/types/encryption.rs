@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskUnlockMethod {
-    /// With a key that is sealed to the machine's TPM. The key is bound to no PCR, so a firmware or OS update cannot lock the machine.
+    /// With a key that is sealed to the machine's TPM. The key is bound to no PCR, so an update locks the machine only if it resets the TPM.
     #[default]
     Tpm,
 }
