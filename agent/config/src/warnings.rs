@@ -1,6 +1,7 @@
 //! Warnings about settings that are valid but probably unintended. A warning never causes a config
 //! to be rejected.
 
+mod encryption;
 mod host;
 mod load_balancer;
 mod network;
@@ -42,6 +43,7 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
         unsupported_kubernetes_version(config),
         deprecated_ipvs_mode(config),
         weak_backup_encryption(config),
+        encryption::unencrypted_container_data(config),
         load_balancer::metallb_skips_control_planes(config),
         ranges::small_pod_subnet_warning(config),
     ];
