@@ -49,7 +49,7 @@ file=EFI/machined/$version.efi
     --arg kubernetes "$(sed -n 's/^kubernetes //p' "$image/manifest")" --arg etcd "$(sed -n 's/^etcd //p' "$image/manifest")" \
     --argjson olderKubernetes "$(older kubernetes)" --argjson olderEtcd "$(older etcd)" --arg arguments "console=tty0 $(cat "$image/cmdline")" \
     '{format: 1, product: "machined", architecture: "x86-64", $version, $floor, $from, $kubernetes, $etcd, $olderKubernetes, $olderEtcd,
-        diskLayers: ["luks2", "raid1"], $extensionLevel, parts: ., start: {$image, $arguments}}' \
+        diskLayers: ["luks2", "luks2-tang", "raid1"], $extensionLevel, parts: ., start: {$image, $arguments}}' \
     >"$work/manifest.json"
 openssl pkeyutl -sign -rawin -inkey "$keys/release.key" -in "$work/manifest.json" -out "$work/manifest.sig"
 cp "$keys/keys.pem" "$keys/keys.sig" "$work/"

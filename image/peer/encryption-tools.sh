@@ -1,5 +1,5 @@
 #!/bin/bash
-# Prints a directory with Debian 13's disk encryption programs, which the image uses too, and with a software TPM. The adapter tests run
+# Prints a directory with Debian 13's disk encryption programs, which the image uses too, a software TPM and Tang. The adapter tests run
 # in it, because the host's systemd is older and behaves differently.
 set -euo pipefail
 . "$(dirname "$(readlink -f "$0")")/../lib.sh"

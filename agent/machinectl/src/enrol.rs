@@ -97,8 +97,9 @@ async fn send_config(link: &ApiConnection, document: &[u8], dry_run: bool) -> Re
         dry_run,
         sent_ms: Timestamp::now().as_millisecond(),
     };
+    // The machine tests its TPM and its Tang servers before it responds.
     Ok(link
-        .await_response("enrol", link.enrolment_client().enrol(request))
+        .await_slow_response("enrol", link.enrolment_client().enrol(request))
         .await?
         .generation)
 }

@@ -64,4 +64,19 @@ pub(crate) struct EncryptionSection {
     /// How the machine unlocks its disks at boot.
     #[serde(default)]
     pub(crate) unlock: DiskUnlockMethod,
+    /// Up to four Tang servers outside the cluster. If set, the volumes open only with both the TPM and one of these servers, or with the
+    /// recovery key. The servers can be changed later, but adding the first or removing the last needs a reset.
+    #[serde(default)]
+    pub(crate) servers: Vec<TangServerSection>,
+}
+
+/// A Tang server that takes part in unlocking the disks.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[schemars(rename = "TangServer")]
+pub(crate) struct TangServerSection {
+    /// The server's URL, for example `http://192.0.2.5:7500`. The host must be an IP address, because a locked machine has no DNS.
+    pub(crate) url: String,
+    /// The SHA-256 thumbprint of the server's signing key, as `tang-show-keys` prints it.
+    pub(crate) thumbprint: String,
 }

@@ -104,6 +104,14 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
             ));
             text.push_str(&next_step_line(&next));
         }
+        for volume in &status.encrypted_volumes {
+            if let Some((_, thumbprints)) = volume.unlocked_by.split_once(' ') {
+                text.push_str(&format!(
+                    "\n{node}: Tang keys of the {} volume: {thumbprints}",
+                    volume.name
+                ));
+            }
+        }
         for change in &status.next_boot {
             text.push_str(&format!(
                 "\n{node}: change pending until the next boot: {change}"
@@ -143,8 +151,10 @@ fn encryption_summary(status: &StatusResponse) -> &str {
     let methods = status
         .encrypted_volumes
         .iter()
-        .map(|volume| volume.unlocked_by.as_str());
-    let unusual = methods.max_by_key(|method| *method != UnlockedBy::Tpm.as_str());
+        .filter_map(|volume| volume.unlocked_by.split(' ').next());
+    let unusual = methods.max_by_key(|method| {
+        *method != UnlockedBy::Tpm.as_str() && *method != UnlockedBy::TpmAndTang.as_str()
+    });
     unusual.unwrap_or("off")
 }
 
@@ -175,7 +185,9 @@ pub(super) fn status_to_json(status: &StatusResponse) -> Value {
         })
     });
     let encrypted_volumes = status.encrypted_volumes.iter().map(|volume| {
-        json!({ "name": volume.name, "unlockedBy": volume.unlocked_by, "recoveryKeyId": volume.recovery_key_id })
+        let mut words = volume.unlocked_by.split(' ');
+        let (method, thumbprints) = (words.next(), words.collect::<Vec<_>>());
+        json!({ "name": volume.name, "unlockedBy": method, "recoveryKeyId": volume.recovery_key_id, "tangThumbprints": thumbprints })
     });
     json!({
         "hostname": status.hostname,

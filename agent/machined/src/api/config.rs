@@ -19,6 +19,7 @@ use machine_node::extensions::ExtensionStore;
 use machine_node::ledger::{
     ActivationMode, ConfigEntry, ConfigSubmission, GenerationState, Ledger, RespondingPeers,
 };
+use machine_node::storage::encryption::check_nics_for_tang;
 use machine_node::storage::layout::current_layout;
 use machined_proto::v1;
 use similar::TextDiff;
@@ -55,6 +56,7 @@ pub(super) async fn validate_and_store_config(
     let current = ledger.active_config();
     let old = current.as_ref().map(|current| &current.bundle);
     check_disk_layout(current_layout(), &bundle.config).map_err(convert::config_conflict_status)?;
+    check_nics_for_tang(&bundle.config).map_err(convert::config_conflict_status)?;
     if let Some(old) = old {
         let previous = ledger.previous_generations();
         let earlier = previous.iter().map(|previous| &previous.entry.bundle);

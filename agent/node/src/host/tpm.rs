@@ -5,6 +5,7 @@ mod sealed_key;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use machine_pki::Secret;
 
 use crate::host::programs;
@@ -82,8 +83,18 @@ pub(crate) async fn run(program: &str, arguments: &[&str], input: &str) -> anyho
     run_once(program, arguments, input).await
 }
 
-async fn run_once(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<String> {
-    programs::run_with_error_parser(program, arguments, input, TPM_TIMEOUT, parse_tpm_error).await
+fn run_once<'a>(
+    program: &'a str,
+    arguments: &'a [&'a str],
+    input: &'a str,
+) -> BoxFuture<'a, anyhow::Result<String>> {
+    Box::pin(programs::run_with_error_parser(
+        program,
+        arguments,
+        input,
+        TPM_TIMEOUT,
+        parse_tpm_error,
+    ))
 }
 
 /// Decrypts text that an earlier release has sealed with `systemd-creds`.

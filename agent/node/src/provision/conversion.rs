@@ -13,8 +13,9 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use machine_config::{DataVolume, DiskSelector, MachineConfig};
 use machine_plan::reconcile::config_change::{ConfigConflict, check_encryption_is_kept};
-use machine_plan::render::ETCD_DATA_DIR;
+use machine_plan::render::{ETCD_DATA_DIR, tang_settings};
 use machine_plan::storage::disks::Disk;
+use machine_plan::storage::encryption::tang::TangSettings;
 use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
 use machine_plan::storage::mirror::selection::choose_second_disk;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,7 @@ struct SetupRequest {
     /// Selects the second disk, if the machine has no mirror yet and needs one.
     mirror: Option<DiskSelector>,
     encrypt: bool,
+    tang: Option<TangSettings>,
     /// The volumes that are replaced.
     volumes: Vec<SystemVolume>,
     /// The separate etcd volume that the config encrypts.
@@ -100,6 +102,7 @@ pub async fn request_conversion(
         !trial::trial_in_progress(),
         "this boot has not passed its health checks yet: apply the config again in a few minutes"
     );
+    let first = FirstConfig::new(submission);
     let request = SetupRequest {
         mirror,
         encrypt: config.encrypts_disks(),
@@ -109,7 +112,8 @@ pub async fn request_conversion(
             SystemVolume::ALL.into()
         },
         etcd_volume: encrypted_etcd_volume(config).cloned(),
-        config: FirstConfig::new(submission),
+        tang: tang_settings(config, &first.carried.seed_network()),
+        config: first,
         dry_run,
     };
     files::remove_per_boot_note(Path::new(ERROR_PATH))?;
@@ -138,11 +142,11 @@ pub async fn prepare_conversion() -> anyhow::Result<()> {
 
 async fn prepare(request: SetupRequest) -> anyhow::Result<()> {
     if let Some(volume) = &request.etcd_volume {
-        refuse_unencrypted_volume(volume).await?;
+        refuse_unencrypted_volume(volume, request.tang.is_some()).await?;
     }
     let config = if request.encrypt {
         tpm::require_for_encryption().await?;
-        StoredConfig::seal(&request.config).await?
+        StoredConfig::seal(&request.config, request.tang.as_ref()).await?
     } else {
         StoredConfig::Plain(request.config)
     };

@@ -26,7 +26,7 @@ use crate::host::{boot_order, tpm};
 use crate::ledger::ConfigSubmission;
 use crate::storage::disks;
 use crate::storage::disks::content::UNFINISHED_INSTALL_MARKER;
-use crate::storage::encryption::seed;
+use crate::storage::encryption::{DiskKeys, seed, tang};
 use crate::storage::layout::{
     MirrorSpec, NewLayout, close_volumes, create_volumes, partition_second_disk,
 };
@@ -204,7 +204,8 @@ impl Installer {
             Some(spec) => NewLayout::Raid1 { spec, second },
             None => NewLayout::Single,
         };
-        let state = create_volumes(&disk, new_layout, accepted.bundle.disk_recovery_key()).await?;
+        let keys = DiskKeys::from_config(&accepted.bundle, &PreInstallFiles::read().seed_network());
+        let state = create_volumes(&disk, new_layout, keys.as_ref()).await?;
         at("config", 95);
         let arguments = accepted.bundle.config.hardware().kernel_arguments.clone();
         let store = move || state::store_first_config(&state, accepted, &PreInstallFiles::read());
@@ -306,8 +307,12 @@ pub async fn check_hardware_for_config(config: &MachineConfig) -> anyhow::Result
     if config.encrypts_disks() {
         tpm::require_for_encryption().await?;
     }
+    let uses_tang = !config.tang_servers().is_empty();
+    if uses_tang {
+        tang::sealed_config::require_a_server(config.tang_servers()).await?;
+    }
     if let Some(volume) = encrypted_etcd_volume(config) {
-        refuse_unencrypted_volume(volume).await?;
+        refuse_unencrypted_volume(volume, uses_tang).await?;
     }
     Ok(())
 }

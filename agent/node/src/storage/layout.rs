@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_config::MachineRecoveryKey;
 use machine_plan::storage::disks::Disk;
 use machine_plan::storage::layout::{
     ESP_NAME, PENDING_WIPE_NAME, SystemVolume, mirrored_etcd_and_state_extents,
@@ -19,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::programs;
 use crate::storage::disks::boot_block::clear_boot_block;
 use crate::storage::disks::table::{self, ExistingDataPolicy, PartitionEntry};
-use crate::storage::encryption::EncryptedVolume;
+use crate::storage::encryption::{DiskKeys, EncryptedVolume};
 use crate::storage::{disks, raid};
 
 pub use crate::storage::system_disks::current_layout;
@@ -134,7 +133,7 @@ impl SystemVolumes {
     pub async fn format(
         &self,
         chosen: &[SystemVolume],
-        key: Option<&MachineRecoveryKey>,
+        key: Option<&DiskKeys>,
     ) -> anyhow::Result<PathBuf> {
         let devices = [self.etcd.as_ref(), Some(&self.state)];
         for (volume, device) in SystemVolume::ALL.into_iter().zip(devices) {
@@ -169,7 +168,7 @@ pub(crate) async fn close_volumes() -> anyhow::Result<()> {
 pub(crate) async fn create_volumes(
     disk: &Path,
     layout: NewLayout<'_>,
-    key: Option<&MachineRecoveryKey>,
+    key: Option<&DiskKeys>,
 ) -> anyhow::Result<PathBuf> {
     let NewLayout::Raid1 { spec, second } = layout else {
         run_repart(disk, Path::new(REPART_DEFINITIONS)).await?;

@@ -30,7 +30,15 @@ pub fn current_layout() -> DiskLayout {
         mirrored: Path::new(MIRROR_RUNTIME_DIR).is_dir(),
         // The directory exists once a volume has been unlocked.
         encrypted: Path::new(ENCRYPTION_RUNTIME_DIR).is_dir(),
+        tang: SystemVolume::ALL
+            .iter()
+            .any(|volume| tang_marker(volume.name()).exists()),
     }
+}
+
+/// Returns the file that exists while a volume with Tang servers is unlocked.
+pub(crate) fn tang_marker(volume: &str) -> PathBuf {
+    Path::new(ENCRYPTION_RUNTIME_DIR).join(format!("{volume}.tang"))
 }
 
 /// Returns the disk that the machine booted from.

@@ -142,7 +142,7 @@ impl TestTpm {
     }
 }
 
-fn wait_until(goal: &str, is_reached: impl Fn() -> bool) {
+pub(crate) fn wait_until(goal: &str, is_reached: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !is_reached() {
         assert!(Instant::now() < deadline, "timed out waiting until {goal}");

@@ -102,11 +102,24 @@ pub fn check_disk_layout(layout: DiskLayout, new: &MachineConfig) -> Result<(), 
 }
 
 /// Refuses a config without `machine.encryption` on a machine that has an encrypted volume. Such a
-/// config has no recovery key.
+/// config has no recovery key. Also refuses to turn Tang on or off, because an SSD may retain a removed
+/// key slot that opens with the TPM alone.
 pub fn check_encryption_is_kept(
     layout: DiskLayout,
     new: &MachineConfig,
 ) -> Result<(), ConfigConflict> {
+    if layout.encrypted && new.encrypts_disks() && layout.tang == new.tang_servers().is_empty() {
+        let message = if layout.tang {
+            "is empty, but this machine's volumes were encrypted with Tang servers"
+        } else {
+            "cannot be added, because this machine's volumes were encrypted for the TPM alone"
+        };
+        return Err(conflict(
+            "machine.encryption.servers",
+            message.to_owned(),
+            "with the previous setting applied, run machinectl reset --wipe state,etcd, then apply this config as the machine's first config",
+        ));
+    }
     if !layout.encrypted || new.encrypts_disks() {
         return Ok(());
     }
@@ -160,7 +173,7 @@ pub fn check_recovery_key_change<'a>(
         ),
         (false, Some(why)) => (
             format!("cannot replace the recovery key while a key does not unlock {why}"),
-            "repair the TPM first, and keep the previous config until then",
+            "repair the TPM or the Tang servers first, and keep the previous config until then",
         ),
         (true, Some(_)) | (false, None) => return Ok(()),
     };

@@ -1,9 +1,11 @@
 //! Renders the config's disk settings for the systemd units that manage the disks.
 
-use machine_config::{ClusterSecrets, MachineConfig};
+use machine_config::{ClusterSecrets, MachineConfig, NetworkSettings};
 use machine_pki::Secret;
 
 use crate::render::files::RenderedFile;
+use crate::render::network::network_files;
+use crate::storage::encryption::tang::{NETWORKD_DIR, TangSettings};
 use crate::storage::mirror::rebuild::RebuildDiskSelectors;
 
 /// The file from which the mount unit reads the list of data volumes.
@@ -45,4 +47,34 @@ pub(crate) fn render_recovery_key_file(
     let own = own.filter(|_| config.encrypts_disks())?;
     let text = [&own.hostname, "\n", own.key.passphrase().expose(), "\n"].concat();
     Some(RenderedFile::secret(RECOVERY_KEY_FILE, Secret::new(text)))
+}
+
+/// The file from which the units that manage encrypted volumes read the [`TangSettings`].
+pub const TANG_SETTINGS_FILE: &str = "/etc/machined-encryption/tang.json";
+
+/// Returns the config's Tang servers and the network that leads to them, or `None` without servers.
+pub fn tang_settings(
+    config: &MachineConfig,
+    seed_network: &NetworkSettings,
+) -> Option<TangSettings> {
+    if config.tang_servers().is_empty() {
+        return None;
+    }
+    let files = network_files(&config.network().with_cloud_init_fallback(seed_network));
+    let network = files.iter().filter_map(|file| {
+        let name = file.path.strip_prefix(NETWORKD_DIR)?;
+        Some((name.to_owned(), file.content.expose().to_owned()))
+    });
+    Some(TangSettings {
+        servers: config.tang_servers().to_vec(),
+        network: network.collect(),
+    })
+}
+
+pub(crate) fn render_tang_settings_file(
+    config: &MachineConfig,
+    seed_network: &NetworkSettings,
+) -> Option<RenderedFile> {
+    let text = serde_json::to_string_pretty(&tang_settings(config, seed_network)?).ok()?;
+    Some(RenderedFile::root_only(TANG_SETTINGS_FILE, text))
 }

@@ -3,6 +3,8 @@
 //! Each volume has one slot for the TPM and one for the recovery key. The steps are ordered so that
 //! after a power cut at any point, a key that worked before or a tested new key opens the volume.
 
+pub mod tang;
+
 use serde::{Deserialize, Serialize};
 
 /// The LUKS2 key slots that hold recovery keys. A second slot is in use while the key is being
@@ -15,6 +17,7 @@ pub const RECOVERY_SLOTS: [u8; 2] = [30, 31];
 #[serde(rename_all = "kebab-case")]
 pub enum UnlockedBy {
     Tpm,
+    TpmAndTang,
     RecoveryKey,
 }
 
@@ -23,6 +26,7 @@ impl UnlockedBy {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Tpm => "tpm",
+            Self::TpmAndTang => "tpm+tang",
             Self::RecoveryKey => "recovery-key",
         }
     }
@@ -176,6 +180,7 @@ mod tests {
                 let layout = crate::storage::layout::DiskLayout {
                     mirrored: false,
                     encrypted,
+                    tang: false,
                 };
                 let result = crate::reconcile::config_change::check_disk_layout(layout, &config);
                 let field = result.err().map(|conflict| conflict.field);
@@ -183,6 +188,34 @@ mod tests {
                     field,
                     (encrypted != wants_encryption).then_some("machine.encryption")
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn tang_is_neither_added_to_nor_removed_from_encrypted_volumes() {
+        let plain = include_str!("../../../config/tests/documents/accepted/least.yaml");
+        let server = format!(
+            "{{url: 'http://192.0.2.5', thumbprint: {}}}",
+            "A".repeat(43)
+        );
+        for servers in ["", server.as_str()] {
+            let text = plain.replacen(
+                "machine:\n",
+                &format!("machine:\n  encryption: {{servers: [{servers}]}}\n"),
+                1,
+            );
+            let config = machine_config::parse_and_validate(text.as_bytes())
+                .unwrap()
+                .config;
+            for tang in [false, true] {
+                let layout = crate::storage::layout::DiskLayout {
+                    mirrored: false,
+                    encrypted: true,
+                    tang,
+                };
+                let result = crate::reconcile::config_change::check_disk_layout(layout, &config);
+                assert_eq!(result.is_err(), tang == servers.is_empty(), "{result:?}");
             }
         }
     }

@@ -30,6 +30,8 @@ pub struct DiskLayout {
     pub mirrored: bool,
     /// Whether any volume is encrypted with LUKS2.
     pub encrypted: bool,
+    /// Whether an encrypted volume needs a Tang server as well as the TPM.
+    pub tang: bool,
 }
 
 impl DiskLayout {
@@ -37,17 +39,23 @@ impl DiskLayout {
     pub const SINGLE: Self = Self {
         mirrored: false,
         encrypted: false,
+        tang: false,
     };
 
     /// Each volume is an unencrypted RAID1 array.
     pub const RAID1: Self = Self {
         mirrored: true,
         encrypted: false,
+        tang: false,
     };
 
     /// Returns the layers that a release must list in its manifest to boot from this layout.
     pub fn required_layers(self) -> impl Iterator<Item = &'static str> {
-        let layers = [(self.mirrored, "raid1"), (self.encrypted, "luks2")];
+        let layers = [
+            (self.mirrored, "raid1"),
+            (self.encrypted, "luks2"),
+            (self.tang, "luks2-tang"),
+        ];
         layers
             .into_iter()
             .filter_map(|(is_used, name)| is_used.then_some(name))

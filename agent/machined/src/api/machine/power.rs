@@ -102,7 +102,7 @@ impl MachineHandler {
             {
                 return Err(anyhow!(
                     "this machine might stay locked after a reboot, because a key does not unlock {why}; \
-                     repair the TPM, or use --force if you can type the recovery key on the console"
+                     repair the TPM or the Tang servers, or use --force if you can type the recovery key on the console"
                 ));
             }
             // A member that leaves etcd has already had its own check, because the remaining

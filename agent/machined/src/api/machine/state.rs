@@ -185,7 +185,7 @@ impl MachineHandler {
 fn encrypted_volume_to_proto(status: EncryptedVolumeStatus) -> v1::EncryptedVolume {
     v1::EncryptedVolume {
         name: status.volume.name().to_owned(),
-        unlocked_by: status.unlocked_by.as_str().to_owned(),
+        unlocked_by: status.unlock_description(),
         recovery_key_id: status.recovery_key_id.unwrap_or_default(),
     }
 }

@@ -16,12 +16,18 @@ use crate::provision::encrypted_boot::TPM_WAIT_TIMEOUT;
 use crate::provision::install::make_disks_bootable;
 use crate::provision::install::state::{self, PreInstallFiles};
 use crate::storage::disks;
+use crate::storage::encryption::tang::{NoTangServer, SERVER_RETRY_INTERVAL, early_network};
+use crate::storage::encryption::{DiskKeys, is_encrypted};
 use crate::storage::layout::{self, MirrorSpec, NewLayout, SystemVolumes};
 use crate::storage::system_disks::{self, BOOTED_ESP_DEVICE};
 use crate::upgrade::boot_loader::esp::MountedEsp;
 
 /// How long the conversion waits for the second disk to appear again after the reboot.
 const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the conversion waits for a Tang server. The config's network may be wrong, and the machine
+/// accepts no other config while it waits.
+const TANG_WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The contents of the new state volume. `None` if the config could not be unsealed.
 struct InitialState(Option<(ConfigSubmission, PreInstallFiles)>);
@@ -30,16 +36,26 @@ impl InitialState {
     /// If the TPM has been cleared since the config was sealed, the config is lost. The machine then
     /// gets plain, empty volumes and waits for its config again.
     async fn open(stored: &StoredConfig) -> anyhow::Result<Self> {
-        let deadline = Instant::now() + TPM_WAIT_TIMEOUT;
+        let (started, mut is_reported) = (Instant::now(), false);
         loop {
             match stored.open().await {
                 Ok(config) => return Ok(Self(Some((config.to_submission()?, config.carried)))),
-                Err(_) if Instant::now() < deadline => {
+                Err(_) if started.elapsed() < TPM_WAIT_TIMEOUT => {
                     tokio::time::sleep(Duration::from_secs(1)).await
+                }
+                Err(error)
+                    if error.is::<NoTangServer>() && started.elapsed() < TANG_WAIT_TIMEOUT =>
+                {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        report(
+                            &error.context("waiting up to 15 minutes to unseal the first config"),
+                        );
+                    }
+                    tokio::time::sleep(SERVER_RETRY_INTERVAL).await;
                 }
                 Err(error) => {
                     boot::write_to_consoles(&format!(
-                        "machined: the TPM cannot unseal the first config, so the config must be applied again: {error:#}"
+                        "machined: cannot unseal the first config, so the config must be applied again: {error:#}"
                     ));
                     return Ok(Self(None));
                 }
@@ -47,8 +63,9 @@ impl InitialState {
         }
     }
 
-    fn recovery_key(&self) -> Option<&machine_config::MachineRecoveryKey> {
-        self.0.as_ref()?.0.bundle.disk_recovery_key()
+    fn disk_keys(&self) -> Option<DiskKeys> {
+        let (submission, carried) = self.0.as_ref()?;
+        DiskKeys::from_config(&submission.bundle, &carried.seed_network())
     }
 
     fn write_to(self, state_device: &Path) -> anyhow::Result<()> {
@@ -102,7 +119,7 @@ async fn create_mirror(
     let (spec, second) = (&mirror.spec, second.as_deref());
     layout::close_volumes().await?;
     let new_layout = NewLayout::Raid1 { spec, second };
-    let state = layout::create_volumes(disk, new_layout, initial.recovery_key()).await?;
+    let state = layout::create_volumes(disk, new_layout, initial.disk_keys().as_ref()).await?;
     initial.write_to(&state)?;
     layout::close_volumes().await?;
     layout::rename_state_partition(disk, SystemVolume::State.name()).await?;
@@ -132,7 +149,7 @@ pub(in crate::provision) async fn encrypt_if_requested(
     let encrypt = async {
         let initial = InitialState::open(&pending.config).await?;
         let state = volumes
-            .format(&pending.volumes, initial.recovery_key())
+            .format(&pending.volumes, initial.disk_keys().as_ref())
             .await?;
         initial.write_to(&state)?;
         for disk in &volumes.disks {
@@ -153,6 +170,10 @@ pub(in crate::provision) async fn encrypt_if_requested(
         anyhow::Ok(())
     };
     let _ = erase.await.inspect_err(report);
+    // The config was discarded, and its network must not keep the operator from sending another.
+    if early_network::is_started() && !is_encrypted(SystemVolume::State) {
+        return Err(programs::force_reboot().await);
+    }
     Ok(())
 }
 

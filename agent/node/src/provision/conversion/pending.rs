@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use machine_pki::Secret;
+use machine_plan::storage::encryption::tang::TangSettings;
 use machine_plan::storage::layout::SystemVolume;
 use serde::{Deserialize, Serialize, Serializer};
 use zeroize::Zeroizing;
@@ -15,6 +16,7 @@ use crate::host::tpm;
 use crate::ledger::ConfigSubmission;
 use crate::provision::install::state::PreInstallFiles;
 use crate::storage::encryption::sealed::SealedText;
+use crate::storage::encryption::tang::sealed_config::TangSealedText;
 use crate::storage::layout::MirrorSpec;
 use crate::upgrade::boot_loader::esp::MountedEsp;
 
@@ -66,11 +68,18 @@ pub(super) enum StoredConfig {
     TpmSealed(SealedText),
     /// The same from an earlier release, as a systemd credential.
     Sealed(String),
+    /// A [`FirstConfig`] that needs both the TPM and a Tang server.
+    TangSealed(TangSealedText),
 }
 
 impl StoredConfig {
-    pub async fn seal(config: &FirstConfig) -> anyhow::Result<Self> {
+    pub async fn seal(config: &FirstConfig, tang: Option<&TangSettings>) -> anyhow::Result<Self> {
         let text = Secret::new(serde_json::to_string(config)?);
+        if let Some(settings) = tang {
+            return TangSealedText::seal(&text, settings)
+                .await
+                .map(Self::TangSealed);
+        }
         let sealed = SealedText::seal(&text).await;
         sealed
             .map(Self::TpmSealed)
@@ -81,6 +90,7 @@ impl StoredConfig {
         let text = match self {
             Self::Plain(config) => return Ok(config.clone()),
             Self::TpmSealed(sealed) => sealed.unseal().await?,
+            Self::TangSealed(sealed) => sealed.unseal().await?,
             Self::Sealed(sealed) => tpm::unseal_credential(sealed).await?,
         };
         Ok(serde_json::from_str(text.expose())?)

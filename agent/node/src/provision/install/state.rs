@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use anyhow::Context;
+use machine_config::{NetworkSettings, parse_cloud_init_network_config};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,13 @@ pub struct PreInstallFiles {
 }
 
 impl PreInstallFiles {
+    /// Returns the seed's network, which is empty if the machine had no seed.
+    pub fn seed_network(&self) -> NetworkSettings {
+        let text = self.seed_network.as_ref();
+        text.and_then(|text| parse_cloud_init_network_config(text.as_bytes()).ok())
+            .unwrap_or_default()
+    }
+
     /// Reads the files from the running system.
     pub fn read() -> Self {
         Self {

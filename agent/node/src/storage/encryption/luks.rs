@@ -2,6 +2,8 @@
 //!
 //! Keys are passed on standard input, so they never appear in a command line or a file.
 
+mod with_tang;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -17,11 +19,17 @@ use machine_plan::storage::encryption::{
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use super::sealed::SealedText;
 use crate::host::tpm::TPM_TIMEOUT;
 use crate::host::{programs, tpm};
 
-/// The signatures of the two copies of a LUKS2 header, with their offsets.
-const HEADER_SIGNATURES: [(u64, &[u8; 6]); 2] = [(0, b"LUKS\xba\xbe"), (16 << 10, b"SKUL\xba\xbe")];
+/// The signatures of the two copies of a LUKS2 header, with their offsets. A volume with Tang servers
+/// has a larger header.
+const HEADER_SIGNATURES: [(u64, &[u8; 6]); 3] = [
+    (0, b"LUKS\xba\xbe"),
+    (16 << 10, b"SKUL\xba\xbe"),
+    (with_tang::HEADER_BYTES, b"SKUL\xba\xbe"),
+];
 
 /// The keys are random, so a slow key derivation adds no security. The default, Argon2, may need
 /// 1 GiB of memory.
@@ -46,7 +54,7 @@ const MAX_STEPS: usize = 6;
 
 /// The parts of `cryptsetup luksDump --dump-json-metadata` that describe the keys.
 #[derive(Deserialize)]
-struct HeaderMetadata {
+pub(super) struct HeaderMetadata {
     keyslots: BTreeMap<u8, IgnoredAny>,
     tokens: BTreeMap<u8, LuksToken>,
 }
@@ -61,9 +69,19 @@ struct LuksToken {
     hostname: String,
     #[serde(default)]
     key_id: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sealed_bindings: Option<SealedText>,
 }
 
 impl HeaderMetadata {
+    pub fn has_slot(&self, slot: u8) -> bool {
+        self.keyslots.contains_key(&slot)
+    }
+
+    pub fn has_tpm_slot(&self) -> bool {
+        self.tokens_in_use(TPM_TOKEN_TYPE).next().is_some()
+    }
+
     fn tokens_in_use<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = (&'a u8, &'a LuksToken)> {
         let tokens = self.tokens.iter();
         tokens.filter(move |(_, token)| token.r#type == kind && !token.keyslots.is_empty())
@@ -135,6 +153,16 @@ impl LuksDevice {
 
     /// Writes a new header, and tests both of its keys. Rescue systems show the label.
     pub async fn format(&self, label: &str, key: &MachineRecoveryKey) -> anyhow::Result<()> {
+        self.format_with_recovery_key(label, key, &[]).await?;
+        self.reconcile_tpm_key(&key.key).await
+    }
+
+    async fn format_with_recovery_key(
+        &self,
+        label: &str,
+        key: &MachineRecoveryKey,
+        extra_options: &[&str],
+    ) -> anyhow::Result<()> {
         let slot = format!("--key-slot={}", RECOVERY_SLOTS[0]);
         let options = [
             "--type=luks2",
@@ -146,11 +174,10 @@ impl LuksDevice {
             label,
             &slot,
         ];
-        let options = [&options[..], &KEY_DERIVATION].concat();
+        let options = [&options[..], &KEY_DERIVATION, extra_options].concat();
         self.cryptsetup(&["luksFormat"], &options, key.key.passphrase().expose())
             .await?;
-        self.reconcile_recovery_key(key).await?;
-        self.reconcile_tpm_key(&key.key).await
+        self.reconcile_recovery_key(key).await
     }
 
     /// Opens the volume under a device-mapper name. Without a name, only tests the key.
@@ -194,7 +221,7 @@ impl LuksDevice {
         self.open(name, &options, key.passphrase().expose()).await
     }
 
-    async fn metadata(&self) -> anyhow::Result<HeaderMetadata> {
+    pub(super) async fn metadata(&self) -> anyhow::Result<HeaderMetadata> {
         let text = self
             .cryptsetup(&["luksDump"], &["--dump-json-metadata"], "")
             .await;
@@ -216,12 +243,7 @@ impl LuksDevice {
     }
 
     async fn observe_tpm_slot(&self) -> anyhow::Result<TpmSlotState> {
-        let has_slot = self
-            .metadata()
-            .await?
-            .tokens_in_use(TPM_TOKEN_TYPE)
-            .next()
-            .is_some();
+        let has_slot = self.metadata().await?.has_tpm_slot();
         if has_slot && self.open_with_tpm(None).await.is_ok() {
             return Ok(TpmSlotState::Works);
         }
@@ -274,7 +296,13 @@ impl LuksDevice {
         // Using the TPM takes up to a second, and is needed only to add a key.
         let step = match next_recovery_key_step(slots, &TpmSlotState::Missing) {
             Ok(step) => step,
-            Err(_) => next_recovery_key_step(slots, &self.observe_tpm_slot().await?)?,
+            Err(_) => {
+                let state = match self.tang_passphrase().await? {
+                    Some(_) => TpmSlotState::Works,
+                    None => self.observe_tpm_slot().await?,
+                };
+                next_recovery_key_step(slots, &state)?
+            }
         };
         if let Some(step) = step {
             self.run_step(step, &key.key, &key.hostname).await?;
@@ -288,6 +316,10 @@ impl LuksDevice {
         &self,
         key: &RecoveryKey,
     ) -> anyhow::Result<Option<KeySlotStep>> {
+        ensure!(
+            !self.uses_tang().await?,
+            "a volume with Tang servers must not open with the TPM alone"
+        );
         let step = next_tpm_step(&self.observe_tpm_slot().await?)?;
         if let Some(step) = step {
             let tested = self.open_with_key(None, key).await;
@@ -319,6 +351,16 @@ impl LuksDevice {
         bail!("the TPM was enrolled, but does not unlock the volume")
     }
 
+    pub(super) async fn remove_slot(&self, slot: u8) -> anyhow::Result<()> {
+        self.cryptsetup(&["luksKillSlot"], &[&slot.to_string()], "")
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn remove_tpm_slots(&self) -> anyhow::Result<()> {
+        self.cryptenroll(&["--wipe-slot=tpm2"], "").await
+    }
+
     async fn run_step(
         &self,
         step: KeySlotStep,
@@ -329,6 +371,9 @@ impl LuksDevice {
         let passphrase = key.passphrase().expose();
         match step {
             KeySlotStep::AddRecoveryKey(slot) => {
+                if let Some(existing) = self.tang_passphrase().await? {
+                    return self.add_passphrase(slot, &existing, key.passphrase()).await;
+                }
                 let slot = format!("--new-key-slot={slot}");
                 let options = [&["--new-keyfile=-", &slot][..], &USE_TPM, &KEY_DERIVATION].concat();
                 let added = self.cryptsetup(&["luksAddKey"], &options, passphrase).await;
@@ -340,6 +385,7 @@ impl LuksDevice {
                     keyslots: vec![slot.to_string()],
                     hostname: hostname.to_owned(),
                     key_id: key.id(),
+                    sealed_bindings: None,
                 })?;
                 let options = [
                     &format!("--token-id={slot}"),
@@ -353,16 +399,12 @@ impl LuksDevice {
                     .map(drop)
                     .context("cannot record the recovery key's ID")
             }
-            KeySlotStep::RemoveRecoveryKey(slot) => {
-                let removed = self
-                    .cryptsetup(&["luksKillSlot"], &[&slot.to_string()], "")
-                    .await;
-                removed
-                    .map(drop)
-                    .context("cannot remove the previous recovery key")
-            }
+            KeySlotStep::RemoveRecoveryKey(slot) => self
+                .remove_slot(slot)
+                .await
+                .context("cannot remove the previous recovery key"),
             KeySlotStep::RemoveTpmKey => {
-                let removed = self.cryptenroll(&["--wipe-slot=tpm2"], "").await;
+                let removed = self.remove_tpm_slots().await;
                 removed.context("cannot remove the previous TPM's key")
             }
             KeySlotStep::EnrolTpm => self

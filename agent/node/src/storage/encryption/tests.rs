@@ -12,6 +12,7 @@ fn conditions_report_a_typed_key_a_broken_key_and_an_exposed_seed() {
         volume,
         unlocked_by,
         recovery_key_id: None,
+        tang_thumbprints: Vec::new(),
     };
     let [state, etcd, _] = EncryptedVolume::ALL;
     let healthy = [status(state, UnlockedBy::Tpm)];
@@ -96,6 +97,8 @@ fn only_seed_partitions_with_secrets_are_erased() {
 /// Tests with the image's `cryptsetup` and systemd, and swtpm. They test keys without opening the
 /// volumes, so they need no device-mapper in the kernel.
 mod real {
+    mod with_tang;
+
     use std::collections::VecDeque;
     use std::fs::{File, OpenOptions};
     use std::os::unix::fs::FileExt;
@@ -180,10 +183,7 @@ mod real {
                         .await
                 } else {
                     let deadline = Instant::now() + Duration::from_secs(120);
-                    volume
-                        .open_with_tpm_until(deadline)
-                        .await
-                        .map(|()| UnlockedBy::Tpm)
+                    volume.open_with_tpm_until(deadline).await
                 }
             };
             let load_driver = async {
@@ -247,20 +247,20 @@ mod real {
         let (mut tpm, luks) = formatted_volume().await;
         let volumes = [(EncryptedVolume::ALL[0], PathBuf::from(DEVICE))];
         tpm.cut_power();
-        let report = check_keys(&volumes, &key("new")).await;
+        let report = check_keys(&volumes, &key("new"), None).await;
         assert!(
             report.errors["state"].contains("recovery key in the config does not unlock"),
             "{report:?}"
         );
         assert!(report.recovery_key_ids.is_empty());
-        let report = check_keys(&volumes, &key("old")).await;
+        let report = check_keys(&volumes, &key("old"), None).await;
         assert!(
             report.errors["state"].contains("the next boot will ask for the recovery key"),
             "{report:?}"
         );
         tpm.power_on();
         luks.open_with_tpm(None).await.unwrap();
-        let report = check_keys(&volumes, &key("new")).await;
+        let report = check_keys(&volumes, &key("new"), None).await;
         assert_eq!(
             (report.errors.len(), &report.recovery_key_ids["state"]),
             (0, &key("new").key.id())
@@ -358,7 +358,12 @@ mod real {
             error.to_string().contains("cannot read the LUKS header"),
             "{error:#}"
         );
-        let report = check_keys(&[(EncryptedVolume::ALL[0], DEVICE.into())], &key("old")).await;
+        let report = check_keys(
+            &[(EncryptedVolume::ALL[0], DEVICE.into())],
+            &key("old"),
+            None,
+        )
+        .await;
         assert_eq!(report.errors.len(), 1);
         assert!(std::fs::read(DEVICE).unwrap() == damaged && prompt.shown.is_empty());
     }

@@ -1,4 +1,4 @@
-//! Unlocks volumes at boot: with the TPM, or else with a recovery key that an operator types.
+//! Unlocks volumes at boot: with the TPM and any Tang servers, or else with a recovery key that an operator types.
 
 use std::time::{Duration, Instant};
 
@@ -7,6 +7,7 @@ use machine_plan::storage::encryption::UnlockedBy;
 
 use super::EncryptedVolume;
 use super::luks::{LuksDevice, RecoveryKeyLabel};
+use super::tang::NoTangServer;
 
 const TPM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,12 +40,28 @@ impl LockedVolume {
         }
     }
 
-    /// Tries the TPM until `deadline`, and at least once. The TPM's driver may load late.
-    pub async fn open_with_tpm_until(&self, deadline: Instant) -> anyhow::Result<()> {
+    /// Tries the TPM and any Tang servers until `deadline`, and at least once. The TPM's driver may load late.
+    pub async fn open_with_tpm_until(&self, deadline: Instant) -> anyhow::Result<UnlockedBy> {
         loop {
-            match self.luks.open_with_tpm(self.mapper_name.as_deref()).await {
+            match self
+                .luks
+                .open_automatically(self.mapper_name.as_deref(), true)
+                .await
+            {
                 Err(_) if Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_secs(1)).await
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Retries until `deadline` for as long as only a Tang server is missing.
+    pub async fn wait_for_tang_until(&self, deadline: Instant) -> anyhow::Result<UnlockedBy> {
+        loop {
+            match self.open_with_tpm_until(Instant::now()).await {
+                Err(error) if error.is::<NoTangServer>() && Instant::now() < deadline => {
+                    tokio::time::sleep(TPM_RETRY_INTERVAL).await;
                 }
                 result => return result,
             }
@@ -66,9 +83,13 @@ impl LockedVolume {
             );
             return false;
         }
-        let result = match self.luks.reconcile_tpm_key(key).await {
-            Ok(()) => "the TPM has been enrolled again".to_owned(),
-            Err(error) => format!("{error:#}"),
+        let result = if self.luks.uses_tang().await.unwrap_or(false) {
+            "the TPM and the Tang servers are tested once the machine has started".to_owned()
+        } else {
+            match self.luks.reconcile_tpm_key(key).await {
+                Ok(()) => "the TPM has been enrolled again".to_owned(),
+                Err(error) => format!("{error:#}"),
+            }
         };
         prompt.show(&format!(
             "machined: the recovery key has unlocked the {} volume; {result}",
@@ -115,12 +136,17 @@ impl LockedVolume {
                 next_prompt = Instant::now() + PROMPT_REPEAT_INTERVAL;
             }
             if Instant::now() >= next_tpm_attempt {
-                if self.open_with_tpm_until(Instant::now()).await.is_ok() {
+                if let Ok(unlocked_by) = self.open_with_tpm_until(Instant::now()).await {
+                    let subject = if unlocked_by == UnlockedBy::Tpm {
+                        "the TPM has"
+                    } else {
+                        "the TPM and a Tang server have"
+                    };
                     prompt.show(&format!(
-                        "machined: the TPM has unlocked the {} volume",
+                        "machined: {subject} unlocked the {} volume",
                         self.name
                     ));
-                    return Ok(UnlockedBy::Tpm);
+                    return Ok(unlocked_by);
                 }
                 next_tpm_attempt = Instant::now() + TPM_RETRY_INTERVAL;
             }

@@ -12,8 +12,8 @@ use machine_plan::storage::layout::SystemVolume;
 
 use super::create_partition;
 use crate::storage::disks::{self, table};
-use crate::storage::encryption::luks::has_luks_header;
-use crate::storage::encryption::{EncryptedVolume, configured_recovery_key};
+use crate::storage::encryption::luks::{LuksDevice, has_luks_header};
+use crate::storage::encryption::{DiskKeys, EncryptedVolume};
 use crate::storage::layout::format_volume;
 
 /// Returns the config's separate etcd volume, if the config encrypts it.
@@ -23,8 +23,12 @@ pub(crate) fn encrypted_etcd_volume(config: &MachineConfig) -> Option<&DataVolum
 }
 
 /// Fails if the volume already exists without encryption. Once the machine is encrypted it cannot
-/// mount that volume, which may have the cluster's only etcd data.
-pub(crate) async fn refuse_unencrypted_volume(wanted: &DataVolume) -> anyhow::Result<()> {
+/// mount that volume, which may have the cluster's only etcd data. Also fails if the volume and the
+/// config differ in whether they use Tang.
+pub(crate) async fn refuse_unencrypted_volume(
+    wanted: &DataVolume,
+    uses_tang: bool,
+) -> anyhow::Result<()> {
     let resolved = DataVolume {
         disk: disks::resolve_selector_path(&wanted.disk),
         ..wanted.clone()
@@ -37,7 +41,20 @@ pub(crate) async fn refuse_unencrypted_volume(wanted: &DataVolume) -> anyhow::Re
              next: apply the config without machine.encryption, save an etcd snapshot, run machinectl reset --wipe state,etcd, and apply this config again",
             partition.path
         );
+        require_same_mode(Path::new(&partition.path), uses_tang).await?;
     }
+    Ok(())
+}
+
+async fn require_same_mode(device: &Path, uses_tang: bool) -> anyhow::Result<()> {
+    let found = LuksDevice::new(device).uses_tang().await?;
+    ensure!(
+        found == uses_tang,
+        "the etcd volume on {} was encrypted {} machine.encryption.servers, and is not converted in place\n\
+         next: select an empty disk for the volume, or save its data and erase it with machinectl reset",
+        device.display(),
+        if found { "with" } else { "without" }
+    );
     Ok(())
 }
 
@@ -48,7 +65,7 @@ pub(super) async fn open_or_create(
     wanted: &DataVolume,
 ) -> anyhow::Result<PathBuf> {
     let key =
-        configured_recovery_key().context("the config's recovery key has not been rendered")?;
+        DiskKeys::read_rendered().context("the config's recovery key has not been rendered")?;
     let volume = EncryptedVolume::EtcdDisk;
     volume.close().await?;
     let disk = match location {
@@ -60,7 +77,10 @@ pub(super) async fn open_or_create(
                  next: select an empty disk for the volume, or save its data and erase it with machinectl reset",
                 partition.path
             );
-            return volume.open_unattended(device, Some(&key.key)).await;
+            require_same_mode(device, key.tang.is_some()).await?;
+            return volume
+                .open_unattended(device, Some(&key.recovery.key))
+                .await;
         }
         VolumeLocation::ToCreate(disk) => disk,
     };

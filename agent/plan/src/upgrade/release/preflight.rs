@@ -175,6 +175,7 @@ mod tests {
             disk_layout: DiskLayout {
                 mirrored: false,
                 encrypted: true,
+                tang: true,
             },
             ..passing.clone()
         };
@@ -185,6 +186,8 @@ mod tests {
             ..manifest.clone()
         };
         assert!(preflight_failures(&with_raid, &mirrored).is_empty());
+        let found = preflight_failures(&with_raid, &encrypted).join("\n");
+        assert!(found.contains("does not support luks2-tang"), "{found}");
         let same = PreflightContext {
             version: manifest.version,
             ..passing
