@@ -2,6 +2,10 @@
 
 #[path = "long_encryption/steps.rs"]
 mod steps;
+#[path = "long_encryption/tang.rs"]
+mod tang;
+#[path = "long_encryption/tang_server.rs"]
+mod tang_server;
 
 use anyhow::ensure;
 use qemu_tests::disk_rig::{
