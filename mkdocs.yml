@@ -65,6 +65,7 @@ nav:
           - operations/disks.md
           - operations/raid.md
           - operations/encryption.md
+          - operations/tang.md
           - operations/endpoint.md
           - operations/addons.md
           - operations/charts.md

@@ -145,6 +145,8 @@ pub struct Spec {
     pub registry: Option<u16>,
     /// The PID of the [`crate::Storage`] servers that the machine can reach.
     pub storage: Option<u32>,
+    /// Ports of this host's loopback, which the machine reaches under the same numbers at 10.0.2.110.
+    pub forwarded_ports: Vec<u16>,
     /// Boots the machine through UEFI firmware with this server hardware, instead of loading the
     /// kernel directly.
     pub server: Option<Server>,
@@ -353,6 +355,9 @@ impl Machine {
             // Run one process per connection: if QEMU forwarded the port itself, it would carry
             // only one connection.
             forward += &format!(",guestfwd=tcp:10.0.2.100:5000-cmd:busybox nc 127.0.0.1 {port}");
+        }
+        for port in &spec.forwarded_ports {
+            forward += &format!(",guestfwd=tcp:10.0.2.110:{port}-cmd:busybox nc 127.0.0.1 {port}");
         }
         if let Some(pid) = spec.storage {
             forward += &crate::storage::Storage::forward(pid);

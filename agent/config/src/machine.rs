@@ -9,10 +9,10 @@ use ipnet::IpNet;
 
 use crate::types::{
     Cidr, ComponentImageSource, ComponentSettings, ContainerdSettings, DataVolume, DiskSelector,
-    DiskUnlockMethod, Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname,
+    DiskUnlock, Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname,
     KubeProxySettings, KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings,
     OutgoingProxy, RevokedClient, Role, RunningComponentVersions, SubjectAltName, SyslogSettings,
-    VirtualIp,
+    TangServer, VirtualIp,
 };
 
 /// The validated desired state of one machine. Only [`crate::parse_and_validate`] creates it.
@@ -22,7 +22,7 @@ pub struct MachineConfig {
     pub(crate) hostname: Hostname,
     pub(crate) install_disk: DiskSelector,
     pub(crate) install_mirror: Option<DiskSelector>,
-    pub(crate) disk_unlock: Option<DiskUnlockMethod>,
+    pub(crate) disk_unlock: Option<DiskUnlock>,
     pub(crate) volumes: Vec<DataVolume>,
     pub(crate) network: NetworkSettings,
     pub(crate) node_ip_subnets: Vec<Cidr>,
@@ -103,6 +103,15 @@ impl MachineConfig {
     #[must_use]
     pub const fn encrypts_disks(&self) -> bool {
         self.disk_unlock.is_some()
+    }
+
+    /// The Tang servers of which one is needed to unlock the disks. Empty if the TPM is enough.
+    #[must_use]
+    pub fn tang_servers(&self) -> &[TangServer] {
+        self.disk_unlock
+            .as_ref()
+            .map(|unlock| unlock.servers.as_slice())
+            .unwrap_or_default()
     }
 
     /// The data disks and their mount points.

@@ -271,6 +271,25 @@ impl ApiConnection {
         self.with_call_timeout(operation, response).await
     }
 
+    /// Like [`Self::await_response`], with four times the timeout, for a call that waits for hardware or
+    /// for other servers.
+    pub async fn await_slow_response<T>(
+        &self,
+        operation: &str,
+        response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T, Failure> {
+        let timeout = self.timeouts.call.saturating_mul(4);
+        match tokio::time::timeout(timeout, response).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(self.grpc_status_to_failure(operation, &status)),
+            Err(_) => Err(explain::call_timeout_failure(
+                &self.target,
+                operation,
+                timeout,
+            )),
+        }
+    }
+
     /// Runs `work`, which may consist of several API calls, within a single call timeout.
     pub async fn with_call_timeout<T>(
         &self,

@@ -77,6 +77,8 @@ pub enum ConditionKind {
     RecoveryKeyUsed,
     /// The TPM or the config's recovery key does not unlock an encrypted volume.
     DiskKeyFailed,
+    /// A Tang server does not respond, or does not advertise the key that the config pins.
+    TangServerFailed,
     /// A NoCloud seed that is attached to an encrypted machine has secrets in clear text.
     SeedHasSecrets,
     /// A pod writes to a host path that is lost at the next reboot.
@@ -94,7 +96,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::DiskUnhealthy,
@@ -127,6 +129,7 @@ impl ConditionKind {
         Self::RaidRecordFailed,
         Self::RecoveryKeyUsed,
         Self::DiskKeyFailed,
+        Self::TangServerFailed,
         Self::SeedHasSecrets,
         Self::HostPathInMemory,
         Self::ExtensionMissing,
@@ -171,6 +174,7 @@ impl ConditionKind {
             Self::RaidRecordFailed => "raid-record-failed",
             Self::RecoveryKeyUsed => "recovery-key-used",
             Self::DiskKeyFailed => "disk-key-failed",
+            Self::TangServerFailed => "tang-server-failed",
             Self::SeedHasSecrets => "seed-has-secrets",
             Self::HostPathInMemory => "host-path-in-memory",
             Self::ExtensionMissing => "extension-missing",
@@ -268,7 +272,10 @@ impl ConditionKind {
                 "unless disk-key-failed is reported too, the TPM has been enrolled again; if you did not clear or replace the TPM, find out who did; a reboot ends this condition"
             }
             Self::DiskKeyFailed => {
-                "do not reboot without console access; check the TPM in the firmware's settings, and see machinectl logs machined-disk-keys"
+                "do not reboot without console access; check the TPM in the firmware's settings and any Tang servers, and see machinectl logs machined-disk-keys"
+            }
+            Self::TangServerFailed => {
+                "check that the Tang server runs, and that machine.encryption.servers has the thumbprint that tang-show-keys prints there"
             }
             Self::SeedHasSecrets => {
                 "detach the seed from the machine and delete it; the machine no longer needs it"

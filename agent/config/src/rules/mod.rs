@@ -9,6 +9,7 @@ mod components;
 mod containerd;
 mod duration;
 mod egress;
+mod encryption;
 mod etcd;
 mod ethernet;
 mod extensions;
@@ -212,12 +213,16 @@ pub(crate) fn validate_machine_config(
         version,
     );
 
+    let disk_unlock = machine
+        .encryption
+        .map(|section| encryption::validate(section, report));
+
     Some(MachineConfig {
         role: machine.role,
         hostname: hostname?,
         install_disk,
         install_mirror,
-        disk_unlock: machine.encryption.map(|section| section.unlock),
+        disk_unlock,
         volumes,
         network,
         node_ip_subnets,
@@ -263,6 +268,7 @@ pub(crate) fn validate_machine_config(
         exclude_control_planes_from_load_balancers: cluster
             .exclude_control_planes_from_load_balancers,
     })
+    .inspect(|config| encryption::reject_servers_in_cluster(config, report))
 }
 
 /// Parses a version with a patch number. For a minor version that lacks its `v`, the hint proposes

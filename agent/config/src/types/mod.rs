@@ -31,7 +31,7 @@ pub use component::{
 };
 pub use component_kind::ComponentKind;
 pub use disk::{DataVolume, DiskSelector, DiskSizeRange, is_system_partition};
-pub use encryption::DiskUnlockMethod;
+pub use encryption::{DiskUnlock, DiskUnlockMethod, TangServer};
 pub use endpoint::Endpoint;
 pub use etcd::EtcdRunAs;
 pub use ethernet::EthernetSettings;

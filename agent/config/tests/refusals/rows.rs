@@ -452,9 +452,9 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         settings: &["machine.encryption"],
-        component: "the TPM and cryptsetup",
-        immediately: "without a working TPM, the config is refused before anything is written",
-        after_boot: "if the TPM has stopped working, the console asks for the recovery key",
+        component: "the TPM, the Tang servers and cryptsetup",
+        immediately: "without a working TPM, or if no listed Tang server responds, a first config is refused before anything is written; a later config raises the condition `tang-server-failed`",
+        after_boot: "if the TPM or every Tang server has stopped working, the console asks for the recovery key",
         when_removed: "the config is refused until the machine has been reset",
         tests: &[
             (

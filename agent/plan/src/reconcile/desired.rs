@@ -214,6 +214,10 @@ impl DesiredState {
         let (host, mut plain_files) = host::host_units_and_files(config, facts);
         plain_files.extend(render::dns_forward_file(config, facts));
         plain_files.extend(render::trusted_cas_file(config));
+        plain_files.extend(render::render_tang_settings_file(
+            config,
+            &facts.seed_network,
+        ));
         plain_files.extend(render::render_recovery_key_file(config, secrets));
         let runtime = node.then(|| {
             let files = render::containerd_files(config, facts, Some(secrets)).into_iter();

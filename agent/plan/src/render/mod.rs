@@ -98,8 +98,10 @@ pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};
 pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};
 pub(crate) use syslog::SYSLOG_FILES;
-pub(crate) use volumes::render_recovery_key_file;
-pub use volumes::{MIRROR_SELECTORS_FILE, RECOVERY_KEY_FILE, VOLUMES_FILE};
+pub use volumes::{
+    MIRROR_SELECTORS_FILE, RECOVERY_KEY_FILE, TANG_SETTINGS_FILE, VOLUMES_FILE, tang_settings,
+};
+pub(crate) use volumes::{render_recovery_key_file, render_tang_settings_file};
 
 /// The directory of Kubernetes' config files and kubeconfigs.
 pub const KUBERNETES_DIR: &str = "/etc/kubernetes";
