@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const MAX_EXPOSURE: [(&str, f32); 39] = [
+const MAX_EXPOSURE: [(&str, f32); 40] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),

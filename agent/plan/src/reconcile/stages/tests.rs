@@ -445,7 +445,7 @@ fn removing_settings_deletes_their_files_and_updates_their_units() {
          volumes: [{{name: a, disk: {{serial: S1}}, mountPath: /var/mnt/a}}]\n  \
          kernelModules: [nf_conntrack hashsize=131072]\n  trustedCAs: [{}]\n  \
          kernelArguments: [a]\n  udevRules: ['A==\"b\"']\n  watchdog: {{}}\n  swap: {{size: 1GiB}}\n  iscsi: {{enabled: true}}\n  \
-         syslog: {{server: 'udp://192.0.2.5'}}\n",
+         syslog: {{server: 'udp://192.0.2.5'}}\n  extensions: [zfs]\n",
         serde_json::Value::from(ca.certificate_pem())
     ));
     let less = desired_with("  network:\n    interfaces: [{name: eth0, dhcp: true}]\n");
@@ -464,6 +464,7 @@ fn removing_settings_deletes_their_files_and_updates_their_units() {
             "/etc/udev/rules.d/90-machined.rules",
             "/etc/systemd/system.conf.d/90-machined.conf",
             "/etc/machined-swap/bytes",
+            "/etc/machined-storage/plan.json",
             "/etc/machined-ethernet/settings.json",
             "/etc/iscsi/initiatorname.iscsi",
             "/etc/systemd/netlogd.conf",
