@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const MAX_EXPOSURE: [(&str, f32); 40] = [
+const MAX_EXPOSURE: [(&str, f32); 41] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -33,6 +33,8 @@ const MAX_EXPOSURE: [(&str, f32); 40] = [
     ("machined-extensions.service", 9.4),
     // This unit mounts ZFS datasets for the whole host, and may fetch their keys from a URL.
     ("machined-storage.service", 9.0),
+    // This unit has no mount namespace, whose setup could hang on a failed pool while kubelet is paused.
+    ("machined-kubelet-pause.service", 8.3),
     // These units freeze and thaw every file system, so they need the host's view of all mounts.
     ("qemu-guest-agent.service", 6.1),
     ("machined-thaw.service", 5.9),

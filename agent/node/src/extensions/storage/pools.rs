@@ -21,7 +21,9 @@ const ROLLBACK_HOST_ID_FILE: &str = "/var/lib/zfs/hostid";
 /// The pools that this boot's only scan has found. A later scan would also find pools on pods' volumes.
 const SCAN_FILE: &str = "/run/machined-extensions/zfs-scan.json";
 
-/// Limits the pause of kubelet to less than the time after which a node becomes NotReady.
+/// kubelet is paused while this unit is active, which is for at most 35 s.
+const PAUSE_UNIT: &str = "machined-kubelet-pause.service";
+/// Leaves time to block the paths again before [`PAUSE_UNIT`] ends.
 const PAUSED_MOUNT_TIMEOUT: Duration = Duration::from_secs(25);
 /// The time for containerd to finish the requests that kubelet sent before its pause.
 const REQUEST_DRAIN_TIME: Duration = Duration::from_secs(2);
@@ -37,7 +39,6 @@ pub(super) struct PoolMonitor {
     plan: ZfsPlan,
     record: ZfsRecord,
     has_started: bool,
-    is_kubelet_paused: bool,
     /// The pools that have been imported since the monitor started. Only an operator removes such a pool.
     seen: BTreeSet<String>,
     /// The last error of each pool.
@@ -67,7 +68,6 @@ impl PoolMonitor {
     }
 
     pub(super) async fn check(&mut self) -> anyhow::Result<StorageReport> {
-        self.resume_kubelet().await;
         let is_first = !self.has_started;
         // The ID stays until the next boot, because imported pools keep the ID of their import.
         if read_host_id(HOST_ID_FILE).is_none() {
@@ -208,28 +208,20 @@ impl PoolMonitor {
     }
 
     /// ZFS cannot mount over a guard. kubelet is paused meanwhile, so that it cannot start a pod on the
-    /// bare directory. Containers are in other cgroups, and keep running.
+    /// bare directory. Containers keep running.
     async fn mount_datasets(&mut self, paths: BTreeSet<String>) -> anyhow::Result<()> {
-        if control_kubelet("is-active").await.is_err() {
+        if systemctl("is-active", "kubelet.service").await.is_err() {
             return self.replace_guards(paths, COMMAND_TIMEOUT).await;
         }
-        self.is_kubelet_paused = true;
-        let mut result = control_kubelet("freeze").await;
+        let mut result = systemctl("restart", PAUSE_UNIT).await;
         if result.is_ok() {
             tokio::time::sleep(REQUEST_DRAIN_TIME).await;
             result = self.replace_guards(paths, PAUSED_MOUNT_TIMEOUT).await;
         }
-        self.resume_kubelet().await;
-        result
-    }
-
-    async fn resume_kubelet(&mut self) {
-        if self.is_kubelet_paused {
-            match control_kubelet("thaw").await {
-                Ok(()) => self.is_kubelet_paused = false,
-                Err(error) => tracing::error!("{error:#}; retrying at the next check"),
-            }
+        if let Err(error) = systemctl("stop", PAUSE_UNIT).await {
+            tracing::warn!("{error:#}; kubelet resumes at the unit's time limit");
         }
+        result
     }
 
     async fn replace_guards(
@@ -315,17 +307,11 @@ async fn scan_once() -> anyhow::Result<BTreeSet<String>> {
     Ok(found)
 }
 
-async fn control_kubelet(verb: &str) -> anyhow::Result<()> {
-    let result = programs::run(
-        "systemctl",
-        &[verb, "kubelet.service"],
-        "",
-        PAUSED_MOUNT_TIMEOUT,
-    )
-    .await;
-    result
+async fn systemctl(verb: &str, unit: &str) -> anyhow::Result<()> {
+    programs::run("systemctl", &[verb, unit], "", PAUSED_MOUNT_TIMEOUT)
+        .await
         .map(drop)
-        .with_context(|| format!("systemctl {verb} kubelet failed"))
+        .with_context(|| format!("systemctl {verb} {unit} failed"))
 }
 
 fn read_host_id(path: &str) -> Option<u32> {
