@@ -59,10 +59,10 @@ pub struct LvmSettings {
     /// The only volume groups that the machine activates. The node is tainted while one is missing. Defaults to every group on a device
     /// that is not rejected.
     pub volume_groups: Option<Vec<String>>,
-    /// Device paths that LVM scans although they are rejected by default, for example `/dev/loop*`. `*` matches any text.
+    /// Device paths that LVM scans although they are rejected, for example `/dev/rbd0`. `*` matches any text.
     #[serde(default)]
     pub accept_devices: Vec<String>,
-    /// Device paths that LVM ignores, in addition to loop, iSCSI, Longhorn, RBD, NBD, DRBD and ZFS volumes. `*` matches any text.
+    /// Device paths that LVM ignores, in addition to Longhorn, RBD, NBD and ZFS volumes. `*` matches any text.
     #[serde(default)]
     pub reject_devices: Vec<String>,
     /// Settings of `lvm.conf` whose value is a number or a string, for example `devices/issue_discards: "1"`.

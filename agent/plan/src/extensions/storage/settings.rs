@@ -8,15 +8,13 @@ use machine_config::types::{LvmSettings, MultipathMatch, MultipathSettings};
 pub const SETTINGS_HEADER: &str = "# Written by machined from machine.storage.\n";
 
 /// Devices that belong to pods or their virtual machines. The extension's `lvmlocal.conf` has the same list.
-pub(super) const POD_DEVICES: [&str; 9] = [
+/// Loop, iSCSI and DRBD devices are not listed, because machines have their own groups on them.
+pub(super) const POD_DEVICES: [&str; 6] = [
     "/dev/rbd*",
     "/dev/nbd*",
-    "/dev/drbd*",
     "/dev/zd*",
-    "/dev/loop*",
     "/dev/longhorn/*",
     "/dev/disk/by-path/*longhorn*",
-    "/dev/disk/by-path/*-iscsi-*",
     "/dev/mapper/pvc-*",
 ];
 

@@ -123,6 +123,10 @@ fn lvm_activates_only_listed_groups_and_rejects_the_devices_of_pods() {
     for entry in settings::POD_DEVICES.map(|path| settings::filter_entry('r', path)) {
         assert!(text.contains(&entry) && shipped.contains(&entry), "{entry}");
     }
+    // An upgrade must not hide a machine's own groups on these devices.
+    for own in ["r|^/dev/loop", "r|^/dev/drbd", "iscsi"] {
+        assert!(!text.contains(own) && !shipped.contains(own), "{own}");
+    }
 }
 
 #[test]
