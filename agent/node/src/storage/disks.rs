@@ -116,7 +116,7 @@ async fn wait_for_udev() {
 /// may contain data.
 pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
     let devices = list_block_devices().await?;
-    let pod_volumes = find_pod_volumes(&devices)?;
+    let pod_volumes = pod_volumes::find_disks_to_keep(&devices, &read_mountinfo()?);
     Ok((
         merge_multipath(devices.into_iter().map(to_disk).collect()),
         pod_volumes,
@@ -127,7 +127,7 @@ pub async fn list_disks_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<Stri
 /// an empty disk must also have zeros between its ends.
 pub(crate) async fn list_disks_for_rebuild() -> anyhow::Result<Vec<Disk>> {
     let disks = list_disks().await?;
-    let pod_volumes = find_pod_volumes(&list_block_devices().await?)?;
+    let pod_volumes = pod_volumes::find_csi_disks(&list_block_devices().await?, &read_mountinfo()?);
     Ok(mark_unsafe_rebuild_targets(disks, &pod_volumes).await)
 }
 
@@ -141,13 +141,10 @@ async fn mark_unsafe_rebuild_targets(mut disks: Vec<Disk>, pod_volumes: &[String
     mark_unknown_data(disks, ZeroCheck::EndsAndSamples).await
 }
 
-fn find_pod_volumes(devices: &[BlockDevice]) -> anyhow::Result<Vec<String>> {
+fn read_mountinfo() -> anyhow::Result<String> {
     let mounts = std::fs::read("/proc/self/mountinfo")
         .context("cannot read the mount table to find the disks that pods use as volumes")?;
-    Ok(pod_volumes::find_csi_disks(
-        devices,
-        &String::from_utf8_lossy(&mounts),
-    ))
+    Ok(String::from_utf8_lossy(&mounts).into_owned())
 }
 
 async fn list_block_devices() -> anyhow::Result<Vec<BlockDevice>> {
@@ -162,13 +159,17 @@ async fn list_block_devices() -> anyhow::Result<Vec<BlockDevice>> {
 
 /// Returns the network transport of an NVMe over Fabrics disk. `lsblk` reports `nvme` for local and remote disks alike.
 fn nvme_fabric(disk_in_sysfs: &Path) -> Option<String> {
+    find_nvme_transport(disk_in_sysfs, &REMOTE_TRANSPORTS)
+}
+
+fn find_nvme_transport(disk_in_sysfs: &Path, wanted: &[&str]) -> Option<String> {
     // `device` is the controller. With native multipath it is the subsystem, which links to its controllers.
     let device = disk_in_sysfs.join("device");
     let entries = std::fs::read_dir(&device).ok()?.flatten();
     let mut controllers = entries.map(|entry| entry.path()).chain([device.clone()]);
     controllers.find_map(|controller| {
         let transport = std::fs::read_to_string(controller.join("transport")).ok()?;
-        REMOTE_TRANSPORTS
+        wanted
             .contains(&transport.trim())
             .then(|| transport.trim().to_owned())
     })

@@ -1,25 +1,57 @@
 //! Finds the disks that CSI drivers have attached for pods. A hypervisor's volume looks like any local disk.
 
-use super::BlockDevice;
+use std::path::Path;
+
+use super::{BlockDevice, find_nvme_transport};
 
 const KUBELET_DIR: &str = "/var/lib/kubelet/";
+
+const SAN_TRANSPORTS: [&str; 2] = ["fc", "fcoe"];
 
 /// Returns the paths of the disks of which any part is mounted or mapped as a CSI volume.
 pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
     let mapped: Vec<_> = mountinfo.lines().filter_map(mapped_device).collect();
-    let used = disks.iter().filter(|disk| is_used(disk, &mapped));
+    let used = disks
+        .iter()
+        .filter(|disk| has_part(disk, &|part| is_csi_volume(part, &mapped)));
     used.map(|disk| disk.path.clone()).collect()
 }
 
-fn is_used(device: &BlockDevice, mapped: &[&str]) -> bool {
-    // Drivers such as TopoLVM create logical volumes on the node's own disks.
-    if device.r#type == "lvm" {
-        return false;
-    }
+/// Returns the paths of the disks that a full reset keeps as pod volumes.
+///
+/// Drivers such as TopoLVM create logical volumes on the node's own disks, which are wiped. A volume
+/// group or a pool on a SAN may hold other nodes' volumes, even if this node has mounted nothing.
+pub(super) fn find_disks_to_keep(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
+    let mapped: Vec<_> = mountinfo.lines().filter_map(mapped_device).collect();
+    let kept = disks.iter().filter(|disk| {
+        is_used_without_lvm(disk, &mapped) || (has_part(disk, &is_pooled) && is_on_san(disk))
+    });
+    kept.map(|disk| disk.path.clone()).collect()
+}
+
+fn has_part(device: &BlockDevice, is_match: &dyn Fn(&BlockDevice) -> bool) -> bool {
+    is_match(device) || device.children.iter().any(|part| has_part(part, is_match))
+}
+
+fn is_used_without_lvm(device: &BlockDevice, mapped: &[&str]) -> bool {
+    let mut parts = device.children.iter().filter(|part| part.r#type != "lvm");
+    is_csi_volume(device, mapped) || parts.any(|part| is_used_without_lvm(part, mapped))
+}
+
+fn is_csi_volume(device: &BlockDevice, mapped: &[&str]) -> bool {
     let mut mountpoints = device.mountpoints.iter().flatten();
-    mountpoints.any(|path| is_csi_path(path))
-        || mapped.contains(&device.kname.as_str())
-        || device.children.iter().any(|child| is_used(child, mapped))
+    mountpoints.any(|path| is_csi_path(path)) || mapped.contains(&device.kname.as_str())
+}
+
+fn is_pooled(device: &BlockDevice) -> bool {
+    device.r#type == "lvm" || matches!(device.fstype.as_deref(), Some("LVM2_member" | "zfs_member"))
+}
+
+fn is_on_san(disk: &BlockDevice) -> bool {
+    let in_sysfs = Path::new("/sys/block").join(&disk.kname);
+    SAN_TRANSPORTS.contains(&disk.tran.as_deref().unwrap_or_default())
+        || has_part(disk, &|part| part.r#type == "mpath")
+        || find_nvme_transport(&in_sysfs, &SAN_TRANSPORTS).is_some()
 }
 
 /// Whether kubelet stages or publishes CSI volumes at this path.
@@ -57,7 +89,26 @@ mod tests {
         volume["type"] = "lvm".into();
         let disks = json!([device("sdb", &[], vec![volume]), device("sdc", &[], vec![])]);
         let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
-        assert!(find_csi_disks(&disks, "").is_empty());
+        assert!(find_disks_to_keep(&disks, "").is_empty());
+        // A mirror must still not be rebuilt onto the disk.
+        assert_eq!(find_csi_disks(&disks, ""), ["/dev/sdb"]);
+    }
+
+    #[test]
+    fn reset_keeps_volume_groups_on_a_san_even_if_nothing_is_mounted() {
+        let member = |name: &str, key: &str, value: &str| {
+            let mut member = device(name, &[], vec![]);
+            member["fstype"] = "LVM2_member".into();
+            member[key] = value.into();
+            member
+        };
+        let disks = json!([
+            member("sdb", "tran", "fc"),
+            device("sdc", &[], vec![member("dm-1", "type", "mpath")]),
+            member("sdd", "tran", "sata"),
+        ]);
+        let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
+        assert_eq!(find_disks_to_keep(&disks, ""), ["/dev/sdb", "/dev/sdc"]);
     }
 
     #[test]
@@ -77,9 +128,8 @@ mod tests {
             811 29 0:6 /sdd /var/lib/kubelet/plugins/kubernetes.io/csi/volumeDevices/publish/pvc-3/1234 rw shared:2 - devtmpfs dev rw\n\
             812 29 0:6 /sdf /run/elsewhere rw shared:2 - devtmpfs dev rw\n";
         let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
-        assert_eq!(
-            find_csi_disks(&disks, mountinfo),
-            ["/dev/sdb", "/dev/sdc", "/dev/sdd"]
-        );
+        let expected = ["/dev/sdb", "/dev/sdc", "/dev/sdd"];
+        assert_eq!(find_csi_disks(&disks, mountinfo), expected);
+        assert_eq!(find_disks_to_keep(&disks, mountinfo), expected);
     }
 }
