@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Machine, Server, Spec, TestDir, UPGRADE_TIMEOUT, apply, empty_disk,
+    Deadline, Image, Machine, NvmeDisk, Server, Spec, TestDir, UPGRADE_TIMEOUT, apply, empty_disk,
     lone_control_plane, machinectl, machinectl_fails, put, ready_kubeconfig, until_kubectl_prints,
     wait_until_settled,
 };
@@ -58,23 +58,46 @@ struct TestMachine {
     node: String,
     home: PathBuf,
     config: String,
+    spec: Spec,
 }
 
 impl TestMachine {
     /// Boots the machine, with Secure Boot if the image is signed, and enrols it with these extensions.
     fn enrol(test_dir: &TestDir, extensions: &str, runs_pods: bool) -> anyhow::Result<Self> {
-        let (home, data) = (
-            test_dir.path().to_owned(),
-            test_dir.path().join("data.qcow2"),
-        );
+        let data = test_dir.path().join("data.qcow2");
         empty_disk(&data)?;
         let server = Server {
             gpu: true,
             instruction_clock: runs_pods,
             data: Some(data),
+            ..Server::default()
+        };
+        Self::enrol_server(test_dir, extensions, server)
+    }
+
+    /// Enrols a machine that can run pods, and has `data` as an empty disk in hot-swap bay 1.
+    fn enrol_with_bays(
+        test_dir: &TestDir,
+        extensions: &str,
+        data: &NvmeDisk,
+    ) -> anyhow::Result<Self> {
+        let system = NvmeDisk::new(test_dir.path(), "first");
+        Image::from_env()?.disk(&system.file)?;
+        empty_disk(&data.file)?;
+        let server = Server {
+            instruction_clock: true,
+            bays: Some([Some(system), Some(data.clone())]),
+            ..Server::default()
+        };
+        Self::enrol_server(test_dir, extensions, server)
+    }
+
+    fn enrol_server(test_dir: &TestDir, extensions: &str, server: Server) -> anyhow::Result<Self> {
+        let home = test_dir.path().to_owned();
+        let server = Server {
             without_tpm: true,
             secure_boot_certificate: std::env::var_os("SECUREBOOT_CERTIFICATE").map(PathBuf::from),
-            ..Server::default()
+            ..server
         };
         let (demo, spec) = lone_control_plane(&home)?;
         let spec = Spec {
@@ -83,7 +106,7 @@ impl TestMachine {
             ..spec
         };
         let vm = Machine::boot(&Image::from_env()?, test_dir, &spec)?;
-        vm.console("machined: maintenance", 300)?;
+        vm.console("machined: maintenance", 600)?;
         let (node, config) = (
             format!("cp1={}", vm.api),
             std::fs::read_to_string(demo.join("cp1.yaml"))?,
@@ -93,6 +116,7 @@ impl TestMachine {
             node,
             home,
             config,
+            spec,
         };
         machine.name_extensions(extensions)?;
         Ok(machine)

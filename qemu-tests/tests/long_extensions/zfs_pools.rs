@@ -1,7 +1,9 @@
 //! Tests ZFS pools through a reset and without their disk. Needs only the `zfs` extension of the running version.
 
 use anyhow::{Context, ensure};
-use qemu_tests::{TestDir, apply, kubectl, ready_kubeconfig, until_kubectl_prints};
+use qemu_tests::{
+    DiskBays, NvmeDisk, TestDir, apply, kubectl, ready_kubeconfig, until_kubectl_prints,
+};
 
 use super::{DATA_DISK, TestMachine};
 
@@ -25,16 +27,14 @@ spec:
   containers: [{name: main, image: 'localhost/machined/embedded:1'}]
 ";
 
-const EVIDENCE: &str = "journalctl -b -u machined-storage -n 40 --no-pager; cat /run/machined-extensions/storage.json; \
+const EVIDENCE: &str = "journalctl -b -u machined-storage -u machined-kubelet-pause -n 40 --no-pager; cat /run/machined-extensions/storage.json; \
     grep -e zfs -e pool-missing /proc/mounts; timeout 20 zpool status; true";
 
 fn with_zfs(
-    name: &str,
-    runs_pods: bool,
-    test: fn(&mut TestMachine) -> anyhow::Result<()>,
+    test_dir: TestDir,
+    mut machine: TestMachine,
+    test: impl FnOnce(&mut TestMachine) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let test_dir = TestDir::new(name)?;
-    let mut machine = TestMachine::enrol(&test_dir, "zfs", runs_pods)?;
     machine.until_activated("zfs")?;
     let result = until_succeeds(&mut machine, "test -s /var/lib/zfs/hostid")
         .and_then(|()| test(&mut machine));
@@ -77,7 +77,9 @@ fn apply_zfs_settings(machine: &mut TestMachine, settings: &str) -> anyhow::Resu
 
 #[test]
 fn pool_with_a_random_host_id_keeps_its_data_through_a_reset() -> anyhow::Result<()> {
-    with_zfs("zfs-reset", false, |machine| {
+    let test_dir = TestDir::new("zfs-reset")?;
+    let machine = TestMachine::enrol(&test_dir, "zfs", false)?;
+    with_zfs(test_dir, machine, |machine| {
         // Leave the pool as an earlier release does. `export -F` keeps it marked as in use, like a reboot.
         run(
             machine,
@@ -128,24 +130,43 @@ fn pool_with_a_random_host_id_keeps_its_data_through_a_reset() -> anyhow::Result
         until_succeeds(machine, "ls /var/tank && ! zpool list tank")?;
         apply_zfs_settings(
             machine,
-            "pools: [{name: tank, forceImportFrom: '0badcafe'}]",
+            "pools: [{name: tank, forceImportFrom: '0badcafe'}, {name: absent, mountPaths: [/var/absent]}]",
         )?;
+        // After a reset, only the config names a pool whose disk is absent.
+        until_succeeds(machine, "ls /var/absent 2>&1 | grep 'not connected'")?;
         until_succeeds(machine, "grep kept /var/tank/file")
     })
 }
 
 #[test]
-fn pod_waits_while_the_disk_of_its_pool_is_detached() -> anyhow::Result<()> {
-    with_zfs("zfs-detached", true, |machine| {
-        // The monitor never sees the pool, so only the config names it, as after a reset.
-        run(machine, "systemctl stop machined-storage")?;
+fn pod_waits_after_a_boot_without_the_disk_of_its_pool() -> anyhow::Result<()> {
+    let test_dir = TestDir::new("zfs-detached")?;
+    let disk = NvmeDisk::new(test_dir.path(), "data");
+    let machine = TestMachine::enrol_with_bays(&test_dir, "zfs", &disk)?;
+    let mut bays = DiskBays::open(&test_dir, &machine.spec)?;
+    with_zfs(test_dir, machine, |machine| {
+        // The config does not list the pool, so the next boot depends on the machine's record.
         create_pool(machine)?;
+        until_succeeds(machine, "grep /var/tank /var/lib/machined/zfs.json")?;
+        // A pool that loses its disk while it is imported would delay the shutdown.
         run(
             machine,
-            "zpool export tank && echo 1 >$(dirname $(grep -lw data /sys/class/nvme/*/serial))/device/remove",
+            "systemctl stop machined-storage && zpool export tank",
         )?;
-        until_succeeds(machine, &format!("! test -e {DATA_DISK}"))?;
-        apply_zfs_settings(machine, "pools: [{name: tank, mountPaths: [/var/tank]}]")?;
+        bays.remove(&disk)?;
+
+        eprintln!("booting without the pool's disk");
+        machine.machinectl(&["reboot"])?;
+        machine.until_activated("zfs")?;
+        until_succeeds(machine, "systemctl is-active containerd")?;
+        run(
+            machine,
+            &format!("! test -e {DATA_DISK} && ls /var/tank 2>&1 | grep 'not connected'"),
+        )?;
+        run(
+            machine,
+            "test $(systemctl show -P ActiveEnterTimestampMonotonic machined-storage) -le $(systemctl show -P ExecMainStartTimestampMonotonic containerd)",
+        )?;
         machine.until_machinectl_prints(&["status"], "volume-missing")?;
 
         eprintln!("starting the control plane without the pool");
@@ -171,7 +192,7 @@ fn pod_waits_while_the_disk_of_its_pool_is_detached() -> anyhow::Result<()> {
         until("describe pod database", "not connected")?;
         until("get pod database -o jsonpath={.status.phase}", "Pending")?;
 
-        run(machine, "echo 1 >/sys/bus/pci/rescan")?;
+        bays.insert(1, &disk)?;
         until_succeeds(machine, "grep kept /var/tank/file")?;
         until("exec database -- cat /data/file", "kept")?;
         until(taint, "Node<>")?;
@@ -181,6 +202,13 @@ fn pod_waits_while_the_disk_of_its_pool_is_detached() -> anyhow::Result<()> {
             restarts.trim() == "0 0",
             "the pods have restarted: {restarts}"
         );
-        Ok(())
+
+        // kubelet resumes even if the monitor never ends the pause.
+        let is_paused = "grep stopped /proc/$(systemctl show -P MainPID kubelet)/status";
+        run(
+            machine,
+            &format!("systemctl start machined-kubelet-pause && sleep 2 && {is_paused}"),
+        )?;
+        until_succeeds(machine, &format!("! {is_paused}"))
     })
 }
