@@ -15,6 +15,10 @@ const IN_USR: u64 = 1035 * MIB;
 /// An offset in either volume that ext4 reserves for growth, and therefore never reads or writes.
 const UNUSED_BLOCK: u64 = 128 * MIB + MIB / 2;
 
+/// The variable in which an installer counts its redirects to the disk.
+const REDIRECT_COUNT: &str =
+    "/sys/firmware/efi/efivars/MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
+
 #[test]
 fn machine_boots_with_either_usr_unreadable_and_a_scrub_repairs_a_sector() -> anyhow::Result<()> {
     let rig = Rig::new("mirror-scrub", super::BY_SERIAL)?;
@@ -24,11 +28,13 @@ fn machine_boots_with_either_usr_unreadable_and_a_scrub_repairs_a_sector() -> an
     let near_end = (sectors * 512 / MIB - 32) * MIB;
     write_block(&mut machine, STATE, near_end)?;
     let bad = data_start(&mut machine, STATE)? + near_end;
+    machine.sh(&format!("echo BwAAAAE= | base64 -d >{REDIRECT_COUNT}"), 60)?;
     power_off(machine)?;
     first.add_bad_sectors(&[IN_USR])?;
     second.add_bad_sectors(&[bad])?;
 
     let mut machine = boot_with_damaged_usr(&rig, first, second)?;
+    machine.sh(&format!("! test -e {REDIRECT_COUNT}"), 60)?;
     eprintln!("scrubbing");
     machine.sh(&format!("! {} >/dev/null", read_block(second, bad)), 120)?;
     rig.run(&machine, &["raid", "scrub"])?;

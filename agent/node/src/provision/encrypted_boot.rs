@@ -10,7 +10,7 @@ use machine_plan::render::files::RenderedFile;
 use machine_plan::storage::layout::SystemVolume;
 
 use crate::host::console::ConsoleInput;
-use crate::host::programs;
+use crate::host::{firmware, programs};
 use crate::storage::encryption::EncryptedVolume;
 use crate::storage::encryption::luks::{LuksDevice, has_luks_header};
 use crate::storage::encryption::tang::{NoTangServer, drivers};
@@ -63,6 +63,9 @@ impl KeyPrompt for ConsolePrompt {
 
 /// Unlocks each system volume that is encrypted. Waits for an operator if the TPM cannot.
 pub async fn unlock_system_volumes() -> anyhow::Result<()> {
+    // An installer that comes first in the boot order cannot see that a mirrored or encrypted disk
+    // has booted, and would stop redirecting to the disk.
+    firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
     unlock_all().await.inspect_err(|error| {
         boot::write_to_consoles(&format!(
             "machined: cannot unlock the system volumes: {error:#}"

@@ -55,7 +55,6 @@ pub async fn assemble_mirror_at_boot() -> anyhow::Result<()> {
     }
     found.start_arrays(&plan).await?;
     firmware::delete_variable(REDIRECT_COUNT_VARIABLE);
-    firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
     let disks = plan.state.iter().map(|disk| PathBuf::from(&disk.path));
     let volumes = SystemVolumes::on_mirror(disks.collect());
     conversion::encrypt_if_requested(&volumes).await?;

@@ -13,7 +13,7 @@ use crate::formats::os_version::OsVersion;
 use crate::health::snapshot::GatewayAndPeerReachability;
 
 /// How many times the boot loader tries an entry whose boot does not reach the agent.
-const BOOT_TRIES: u32 = 3;
+pub const BOOT_TRIES: u32 = 3;
 
 /// The number of boots after which an entry's tries are no longer restored. This keeps the counter
 /// at one digit: see [`BootEntry::file_name`].

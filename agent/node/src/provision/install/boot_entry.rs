@@ -11,11 +11,13 @@ use crate::host::boot_order;
 use crate::host::firmware::{self, BOOT_REDIRECTED_TO_DISK_VARIABLE};
 
 /// The maximum number of attempts to boot a disk that does not come up. Without a limit, firmware
-/// that ignores `BootNext` would boot the installer image forever.
-const MAX_BOOT_ATTEMPTS: u8 = 3;
+/// that ignores `BootNext` would boot the installer image forever. The limit must exceed the boot
+/// loader's tries of a new version, or the boot that rolls back would never reach the disk.
+const MAX_BOOT_ATTEMPTS: u8 = 5;
 
 /// Offset of the mount time, write time and mount count in an ext4 superblock. These bytes change
-/// with every boot. On a mirror they never change, so a mirrored machine deletes the variable instead.
+/// with every boot. On a mirrored or encrypted disk they never change, so `machined unlock` deletes
+/// the variable instead.
 const MOUNT_STAMP_OFFSET: u64 = 1024 + 0x2c;
 
 type MountStamp = [u8; 10];
@@ -64,7 +66,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn installer_sets_boot_next_at_most_three_times_until_the_disk_has_booted() {
+    fn rollback_reaches_the_disk_after_every_trial_boot_has_failed() {
+        let mut record = Vec::new();
+        for _ in 0..=machine_plan::upgrade::boot_entries::BOOT_TRIES {
+            record = next_attempt_record(&record, MountStamp::default()).unwrap();
+        }
+    }
+
+    #[test]
+    fn installer_limits_its_attempts_until_the_disk_has_booted() {
         let (before, after) = (MountStamp::default(), [1; 10]);
         let mut record = Vec::new();
         for _ in 0..MAX_BOOT_ATTEMPTS {
