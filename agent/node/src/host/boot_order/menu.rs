@@ -35,6 +35,10 @@ impl Entry {
         self.name == LABEL
     }
 
+    fn boots_other_os(&self) -> bool {
+        self.is_active && !self.is_own() && self.path.contains("HD(")
+    }
+
     /// An entry with a partition in its path is an installed OS, even on an iSCSI disk.
     fn is_network_boot(&self) -> bool {
         let name = self.name.to_ascii_lowercase();
@@ -86,7 +90,7 @@ impl BootMenu {
 
     /// Returns the boot order in which the `new` entries take the positions of machined's entries.
     /// If machined has none, the new entries follow the leading network entries: hosting providers
-    /// start their rescue systems through network boot.
+    /// start their rescue systems through network boot. They never follow another installed OS.
     pub(super) fn order_with(&self, new: &[String]) -> Vec<String> {
         let mut insert_at = self
             .ordered_entries()
@@ -98,6 +102,9 @@ impl BootMenu {
                 order.extend(new.next());
                 insert_at = order.len();
             } else {
+                if entry.boots_other_os() && self.ordered_entries().any(Entry::is_own) {
+                    order.extend(new.by_ref());
+                }
                 order.push(entry.number.clone());
             }
         }
@@ -152,6 +159,12 @@ mod tests {
         assert_eq!(order("0003,000A,0001,000B", &["X", "Y"]), "0003,X,0001,Y");
         assert_eq!(order("0003,000A,0001", &["X", "Y"]), "0003,X,Y,0001");
         assert_eq!(order("0001,000B,000A", &["X"]), "0001,X");
+    }
+
+    #[test]
+    fn leftover_entry_does_not_put_the_disks_behind_another_os() {
+        assert_eq!(order("0001,0004,000A", &["X", "Y"]), "0001,X,Y,0004");
+        assert_eq!(order("000A,0004,000B", &["X", "Y"]), "X,Y,0004");
     }
 
     #[test]
