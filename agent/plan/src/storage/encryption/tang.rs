@@ -35,7 +35,7 @@ pub enum TangSlotState {
     Empty,
     /// The slot has no binding, or the binding's passphrase does not open it.
     Unusable,
-    /// The config no longer lists the server with this thumbprint.
+    /// The config no longer lists the server with this thumbprint, or the server has retired the exchange key.
     Retired,
     RetiredAndEmpty,
 }

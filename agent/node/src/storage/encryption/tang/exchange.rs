@@ -31,18 +31,18 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 #[serde(rename_all = "camelCase")]
 pub(super) struct TangBinding {
     pub server: TangServer,
-    server_key: PublicKey,
+    pub server_key: PublicKey,
     server_key_id: String,
     /// The private half of this key has been discarded.
     client_key: PublicKey,
     /// Responses are not authenticated. The digest keeps a wrong one from being stored in a key slot.
-    secret_digest: String,
+    pub secret_digest: String,
 }
 
 impl TangBinding {
     /// Agrees on a new secret with the key that the server advertises.
     pub async fn create(server: &TangServer) -> anyhow::Result<Self> {
-        let server_key = advertised_key(server).await?;
+        let server_key = advertised_keys(server).await?.remove(0);
         let server_key_id = thumbprint(&server_key.to_jwk()).await?;
         let client = generate_key(&server_key.crv).await?;
         let shared = combine(client.expose(), &server_key.to_jwk()).await?;
@@ -74,7 +74,7 @@ impl TangBinding {
 }
 
 /// The public fields of an elliptic curve JWK.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
 pub(super) struct PublicKey {
     crv: String,
     x: String,
@@ -93,16 +93,16 @@ impl PublicKey {
     }
 }
 
-/// Returns the server's exchange key, if the key with the pinned thumbprint has signed it.
-pub(super) async fn advertised_key(server: &TangServer) -> anyhow::Result<PublicKey> {
+/// Returns the server's exchange keys, at least one, if the key with the pinned thumbprint has signed them.
+pub(super) async fn advertised_keys(server: &TangServer) -> anyhow::Result<Vec<PublicKey>> {
     let response = request(server.address, Method::GET, "/adv", String::new()).await?;
     let (signed, keys) =
         parse_advertisement(&response).context("the response is not a Tang advertisement")?;
-    let (mut pinned, mut exchange_key) = (None, None);
+    let (mut pinned, mut exchange_keys) = (None, Vec::new());
     for key in keys {
         let jwk = key.to_string();
         if key["alg"] == "ECMR" {
-            exchange_key = Some(jwk);
+            exchange_keys.push(PublicKey::parse(&jwk)?);
         } else if thumbprint(&jwk).await? == server.thumbprint {
             pinned = Some(jwk);
         }
@@ -112,7 +112,11 @@ pub(super) async fn advertised_key(server: &TangServer) -> anyhow::Result<Public
     })?;
     let verified = jose(&["jws", "ver", "-i", &signed, "-k-"], &pinned).await;
     verified.context("the pinned key has not signed the server's advertisement")?;
-    PublicKey::parse(&exchange_key.context("the server advertises no exchange key")?)
+    ensure!(
+        !exchange_keys.is_empty(),
+        "the server advertises no exchange key"
+    );
+    Ok(exchange_keys)
 }
 
 /// Returns the JWS and the keys in its payload. The JWS is serialized again, so that `jose` verifies

@@ -10,7 +10,7 @@ use machine_plan::storage::encryption::tang::{
     ObservedTangHeader, TANG_SLOTS, TangSettings, TangSlotState, TangStep, next_tang_step,
 };
 
-use super::exchange::{TangBinding, advertised_key};
+use super::exchange::{PublicKey, TangBinding, advertised_keys};
 use super::{NoTangServer, TangKeys, drivers};
 use crate::storage::encryption::luks::LuksDevice;
 
@@ -46,8 +46,10 @@ pub(crate) struct TangSlots<'a> {
     keys: TangKeys,
     /// New bindings that are not in the header yet.
     unbound: Vec<TangBinding>,
-    /// The passphrase of each responding server of the config.
-    passphrases: BTreeMap<SocketAddr, Secret>,
+    /// The passphrase of each responding server of the config, by its binding's digest.
+    passphrases: BTreeMap<String, Secret>,
+    /// The exchange keys of each server whose advertisement has been verified.
+    advertised: BTreeMap<SocketAddr, Vec<PublicKey>>,
     report: TangReport,
 }
 
@@ -80,6 +82,7 @@ impl<'a> TangSlots<'a> {
             keys,
             unbound: Vec::new(),
             passphrases: BTreeMap::new(),
+            advertised: BTreeMap::new(),
             report: TangReport::default(),
         };
         for server in &settings.servers {
@@ -95,26 +98,40 @@ impl<'a> TangSlots<'a> {
 
     async fn query(&mut self, server: &TangServer) -> anyhow::Result<()> {
         drivers::check_route(server.address)?;
+        let advertised = advertised_keys(server).await;
+        if let Ok(keys) = &advertised {
+            self.advertised.insert(server.address, keys.clone());
+        }
         let stored = self
             .keys
             .record
             .bindings
             .values()
-            .find(|binding| binding.server == *server)
+            .find(|binding| binding.server == *server && self.is_wanted(binding))
             .cloned();
-        let is_new = stored.is_none();
-        let binding = match stored {
-            Some(binding) => binding,
-            None => TangBinding::create(server).await?,
-        };
-        let passphrase = self.keys.passphrase(&binding).await?;
-        self.passphrases.insert(server.address, passphrase);
-        if is_new {
+        let Some(binding) = stored else {
+            advertised?;
+            let binding = TangBinding::create(server).await?;
+            self.recover(&binding).await?;
             self.unbound.push(binding);
-        } else {
-            advertised_key(server).await.context("this machine still uses a key that the server may have retired, so do not delete that key yet")?;
-        }
+            return Ok(());
+        };
+        self.recover(&binding).await?;
+        advertised.map(drop).context("this machine still uses a key that the server may have retired, so do not delete that key yet")
+    }
+
+    async fn recover(&mut self, binding: &TangBinding) -> anyhow::Result<()> {
+        let passphrase = self.keys.passphrase(binding).await?;
+        self.passphrases
+            .insert(binding.secret_digest.clone(), passphrase);
         Ok(())
+    }
+
+    /// The thumbprint pins only the signing key, so a server can retire an exchange key without a config change.
+    fn is_wanted(&self, binding: &TangBinding) -> bool {
+        let advertised = self.advertised.get(&binding.server.address);
+        self.settings.servers.contains(&binding.server)
+            && advertised.is_none_or(|keys| keys.contains(&binding.server_key))
     }
 
     /// Runs every step, and returns the result of testing each server.
@@ -173,7 +190,7 @@ impl<'a> TangSlots<'a> {
 
     fn passphrase_of(&self, slot: u8) -> Option<&Secret> {
         self.passphrases
-            .get(&self.keys.record.bindings.get(&slot)?.server.address)
+            .get(&self.keys.record.bindings.get(&slot)?.secret_digest)
     }
 
     async fn observe(&mut self) -> anyhow::Result<ObservedTangHeader> {
@@ -187,7 +204,7 @@ impl<'a> TangSlots<'a> {
                 }
                 continue;
             };
-            let is_wanted = self.settings.servers.contains(&binding.server);
+            let is_wanted = self.is_wanted(binding);
             let state = match (is_wanted, has_key, self.passphrase_of(slot)) {
                 (false, true, _) => TangSlotState::Retired,
                 (false, false, _) => TangSlotState::RetiredAndEmpty,

@@ -360,3 +360,19 @@ async fn first_config_needs_both_the_tpm_and_a_server() {
     tpm.clear();
     assert!(!sealed.unseal().await.unwrap_err().is::<NoTangServer>());
 }
+
+#[tokio::test]
+async fn retired_exchange_key_is_replaced_although_the_thumbprint_is_unchanged() {
+    let (_tpm, servers, luks) = tang_volume().await;
+    let (current, hidden) = (servers[0].file("ECMR.jwk"), servers[0].file(".ECMR.jwk"));
+    std::fs::rename(&current, &hidden).unwrap();
+    jose(&["jwk", "gen", "-i", r#"{"alg":"ECMR"}"#, "-o", &current]);
+    let report = check(&settings(&servers)).await;
+    assert!(
+        report.errors.is_empty() && report.tang_errors.is_empty(),
+        "{report:?}"
+    );
+    std::fs::remove_file(hidden).unwrap();
+    servers[1].stop();
+    assert_unlocks(&luks).await;
+}
