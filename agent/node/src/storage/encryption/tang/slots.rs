@@ -199,7 +199,8 @@ impl<'a> TangSlots<'a> {
         for slot in TANG_SLOTS {
             let has_key = metadata.has_slot(slot);
             let Some(binding) = self.keys.record.bindings.get(&slot) else {
-                if has_key {
+                // The previous TPM may return, so its slots stay until a server can replace them.
+                if has_key && !self.passphrases.is_empty() {
                     slots.insert(slot, TangSlotState::Unusable);
                 }
                 continue;

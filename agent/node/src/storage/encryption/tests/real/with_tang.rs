@@ -376,3 +376,14 @@ async fn retired_exchange_key_is_replaced_although_the_thumbprint_is_unchanged()
     servers[1].stop();
     assert_unlocks(&luks).await;
 }
+
+#[tokio::test]
+async fn slots_of_the_previous_tpm_stay_while_no_server_responds() {
+    let (mut tpm, servers, luks) = tang_volume().await;
+    tpm.clear();
+    servers.iter().for_each(TestTang::stop);
+    assert_eq!(
+        step_and_cut_power(&mut tpm, &luks, &settings(&servers)).await,
+        None
+    );
+}
