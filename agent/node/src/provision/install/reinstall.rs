@@ -263,7 +263,7 @@ impl ExistingInstallation {
                 let opened = EncryptedVolume::System(SystemVolume::State)
                     .open_unattended(&device, None)
                     .await;
-                device = opened.context("a reinstall of an encrypted machine needs its TPM, and a Tang server if it has any; start the server, enrol the TPM from a rescue system, or do a fresh install")?;
+                device = opened.context("a reinstall of an encrypted machine needs its TPM, and a Tang server if it has any; start the server, enrol the TPM from a rescue system (only on a machine without Tang), or do a fresh install")?;
             }
             run_blocking(move || state::with_read_only_state(&device, reader)).await
         };

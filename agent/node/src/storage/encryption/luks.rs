@@ -57,6 +57,13 @@ const MAX_STEPS: usize = 6;
 pub(super) struct HeaderMetadata {
     keyslots: BTreeMap<u8, IgnoredAny>,
     tokens: BTreeMap<u8, LuksToken>,
+    config: HeaderConfig,
+}
+
+#[derive(Deserialize)]
+struct HeaderConfig {
+    /// The header's size in bytes, without its first 4 KiB.
+    json_size: String,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -76,8 +76,10 @@ impl LuksDevice {
         Ok(Some(passphrase))
     }
 
+    /// Checks the header's size, so that a volume whose token was removed gets no slot for the TPM alone.
     pub async fn uses_tang(&self) -> anyhow::Result<bool> {
-        Ok(self.tang_token().await?.is_some())
+        let size: u64 = self.metadata().await?.config.json_size.parse()?;
+        Ok(size == HEADER_BYTES - 4096)
     }
 
     pub async fn tang_token(&self) -> anyhow::Result<Option<SealedText>> {

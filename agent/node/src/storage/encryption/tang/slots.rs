@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use machine_config::types::TangServer;
 use machine_pki::{RecoveryKey, Secret};
 use machine_plan::storage::encryption::tang::{
@@ -13,6 +13,7 @@ use machine_plan::storage::encryption::tang::{
 use super::exchange::{PublicKey, TangBinding, advertised_keys};
 use super::{NoTangServer, TangKeys, drivers};
 use crate::storage::encryption::luks::LuksDevice;
+use crate::storage::encryption::sealed::SealedText;
 
 /// More steps than any header needs. Reaching the limit means that a step has no effect.
 const MAX_STEPS: usize = 40;
@@ -60,21 +61,17 @@ impl<'a> TangSlots<'a> {
         settings: &'a TangSettings,
         recovery_key: &'a RecoveryKey,
     ) -> anyhow::Result<Self> {
-        let sealed = luks
-            .tang_token()
-            .await?
-            .context("the volume was encrypted for the TPM alone, and needs a reset to use Tang")?;
-        let keys = match TangKeys::unseal(&sealed).await {
-            Ok(keys) => keys,
-            Err(_) => {
-                let new = TangKeys::generate(&settings.network).await;
-                let new = new.context(
-                    "the next boot will ask for the recovery key, because the TPM is not working",
-                )?;
-                // The TPM may have recovered since the first attempt.
-                TangKeys::unseal(&sealed).await.unwrap_or(new)
-            }
+        ensure!(
+            luks.uses_tang().await?,
+            "the volume was encrypted for the TPM alone, and needs a reset to use Tang"
+        );
+        let keys = match luks.tang_token().await? {
+            Some(sealed) => unseal_or_replace(&sealed, settings).await,
+            None => TangKeys::generate(&settings.network).await,
         };
+        let keys = keys.context(
+            "the next boot will ask for the recovery key, because the TPM is not working",
+        )?;
         let mut slots = Self {
             luks,
             settings,
@@ -229,4 +226,16 @@ impl<'a> TangSlots<'a> {
             network_differs: self.keys.record.network != self.settings.network,
         })
     }
+}
+
+async fn unseal_or_replace(
+    sealed: &SealedText,
+    settings: &TangSettings,
+) -> anyhow::Result<TangKeys> {
+    if let Ok(keys) = TangKeys::unseal(sealed).await {
+        return Ok(keys);
+    }
+    let new = TangKeys::generate(&settings.network).await?;
+    // The TPM may have recovered since the first attempt.
+    Ok(TangKeys::unseal(sealed).await.unwrap_or(new))
 }

@@ -387,3 +387,18 @@ async fn slots_of_the_previous_tpm_stay_while_no_server_responds() {
         None
     );
 }
+
+#[tokio::test]
+async fn volume_without_its_token_gets_no_slot_for_the_tpm_alone() {
+    let (_tpm, servers, luks) = tang_volume().await;
+    tpm::run(
+        "cryptsetup",
+        &["token", "remove", "--token-id=29", DEVICE],
+        "",
+    )
+    .await
+    .unwrap();
+    assert!(luks.reconcile_tpm_key(&key("old").key).await.is_err());
+    check(&settings(&servers)).await;
+    assert_unlocks(&luks).await;
+}
