@@ -13,6 +13,7 @@ use crate::steps::{
 use crate::tang_server::TangServer;
 
 const NO_SERVER: &str = "volume is locked: no Tang server is available";
+const TRIAL_WAITS: &str = "this trial boot waits up to an hour";
 
 /// The config has a static address, so that the machine needs the network that is sealed in its header.
 fn rig_with_tang(name: &str) -> anyhow::Result<(Rig, [TangServer; 2])> {
@@ -71,12 +72,15 @@ fn upgrade_waits_for_a_server_and_rollback_needs_no_key() -> anyhow::Result<()> 
     servers.iter().for_each(|server| server.set_running(false));
     let (home, target) = (rig.home().to_owned(), node(&machine));
     let upgrading = std::thread::spawn(move || upgrade(&home, &target, "0.0.1"));
-    machine.console("this trial boot waits up to an hour", UPGRADE_TIMEOUT)?;
+    while !upgrading.is_finished() && !machine.console_text().contains(TRIAL_WAITS) {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+    }
     servers.iter().for_each(|server| server.set_running(true));
     upgrading
         .join()
         .ok()
         .context("the upgrade has panicked")??;
+    machine.console(TRIAL_WAITS, 10)?;
     let limit = machine.sh(
         "systemctl show --no-pager -p JobTimeoutUSec multi-user.target",
         60,

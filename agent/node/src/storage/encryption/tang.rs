@@ -25,7 +25,7 @@ use super::sealed::{Ciphertext, SealedText, derive_key};
 use crate::host::tpm::SealedKey;
 use exchange::TangBinding;
 
-/// How long a machine that is not locked waits for a server, because its links may still be coming up.
+/// How long a machine waits for a server before it reports a failure, because its links may still be coming up.
 pub(super) const LINK_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The delay between two attempts to reach the servers.

@@ -7,7 +7,7 @@ use machine_plan::storage::encryption::UnlockedBy;
 
 use super::EncryptedVolume;
 use super::luks::{LuksDevice, RecoveryKeyLabel};
-use super::tang::NoTangServer;
+use super::tang::{LINK_WAIT_TIMEOUT, NoTangServer, early_network};
 
 const TPM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -41,18 +41,21 @@ impl LockedVolume {
     }
 
     /// Tries the TPM and any Tang servers until `deadline`, and at least once. The TPM's driver may load late.
-    pub async fn open_with_tpm_until(&self, deadline: Instant) -> anyhow::Result<UnlockedBy> {
+    pub async fn open_with_tpm_until(&self, mut deadline: Instant) -> anyhow::Result<UnlockedBy> {
         loop {
-            match self
+            let had_network = early_network::is_started();
+            let result = self
                 .luks
                 .open_automatically(self.mapper_name.as_deref(), true)
-                .await
-            {
-                Err(_) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_secs(1)).await
-                }
-                result => return result,
+                .await;
+            // A slow TPM must not use up the time that the links need to come up.
+            if !had_network && early_network::is_started() {
+                deadline = deadline.max(Instant::now() + LINK_WAIT_TIMEOUT);
             }
+            if result.is_ok() || Instant::now() >= deadline {
+                return result;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
