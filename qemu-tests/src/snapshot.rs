@@ -121,12 +121,16 @@ fn with_spec(key: Key, spec: &Spec) -> anyhow::Result<Key> {
         restarts,
         shell: true,
         hypervisor,
+        forwarded_ports,
     } = spec
     else {
         bail!(
             "snapshots need a machine with a shell, one disk, one NIC, the host's clock and no firmware"
         );
     };
+    if !forwarded_ports.is_empty() {
+        bail!("snapshots need a machine without forwarded ports");
+    }
     // The registry's port and the storage server's namespace change with every run, and the guest sees neither.
     let switches = [
         registry.is_some(),

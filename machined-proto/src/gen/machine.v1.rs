@@ -257,7 +257,7 @@ pub struct RaidDisk {
     pub wwn: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
-    /// "in-sync", "rebuilding", "failed", "missing", "outdated", "diverged" or "unused". More values may be added.
+    /// "in-sync", "rebuilding", "rebuild-stopped", "failed", "missing", "outdated", "diverged" or "unused". More values may be added.
     #[prost(string, tag = "6")]
     pub state: ::prost::alloc::string::String,
     /// A human-readable description of the data on the disk.
@@ -284,6 +284,52 @@ pub struct ReplaceRaidDiskResponse {
     /// The disk as it was before it was erased.
     #[prost(message, optional, tag = "1")]
     pub disk: ::core::option::Option<RaidDisk>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRaidScrubRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetRaidScrubResponse {
+    /// Unset if the machine has a single system disk.
+    #[prost(message, optional, tag = "1")]
+    pub scrub: ::core::option::Option<RaidScrub>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartRaidScrubRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartRaidScrubResponse {
+    #[prost(message, optional, tag = "1")]
+    pub scrub: ::core::option::Option<RaidScrub>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RaidScrub {
+    /// Whether a scrub has started and not finished.
+    #[prost(bool, tag = "1")]
+    pub in_progress: bool,
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
+    /// Why the scrub cannot continue now. Empty if it can.
+    #[prost(string, tag = "3")]
+    pub pause_reason: ::prost::alloc::string::String,
+    /// When the last scrub finished, in milliseconds since the epoch. 0 if none has.
+    #[prost(int64, tag = "4")]
+    pub finished_at: i64,
+    /// When the next scrub starts, in milliseconds since the epoch. 0 during a scrub.
+    #[prost(int64, tag = "5")]
+    pub next_at: i64,
+    #[prost(message, repeated, tag = "6")]
+    pub read_errors: ::prost::alloc::vec::Vec<RaidReadErrors>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaidReadErrors {
+    /// The disk's serial number, or else its WWN, or else its device path.
+    #[prost(string, tag = "1")]
+    pub disk: ::prost::alloc::string::String,
+    /// The number of errors in all scrubs and in normal operation.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// Human-readable names of the parts that could not be repaired.
+    #[prost(string, repeated, tag = "3")]
+    pub unrepaired: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionRequest {}
@@ -524,7 +570,8 @@ pub struct EncryptedVolume {
     /// "state", "etcd", or "etcd-volume" for a separate disk at /var/lib/etcd.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// How the volume was unlocked in this boot: "tpm" or "recovery-key". More values may be added.
+    /// How the volume was unlocked in this boot: "tpm", "tpm+tang" or "recovery-key". More values may be added. "tpm+tang" is followed
+    /// by the thumbprint of each Tang server that has passed the last check, separated by spaces.
     #[prost(string, tag = "2")]
     pub unlocked_by: ::prost::alloc::string::String,
     /// The ID of the config's recovery key, once the machine has checked that this key, and no earlier recovery key, unlocks the
@@ -2113,6 +2160,47 @@ pub struct CheckGatesResponse {
     /// Why the first closed gate is closed. Empty if all gates are open.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetDiskHealthRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetDiskHealthResponse {
+    /// Empty until the first check after a boot has finished.
+    #[prost(message, repeated, tag = "1")]
+    pub disks: ::prost::alloc::vec::Vec<HostDiskHealth>,
+}
+/// A figure is absent if the disk does not report it.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HostDiskHealth {
+    #[prost(string, tag = "1")]
+    pub device: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub serial: ::prost::alloc::string::String,
+    /// One of "healthy", "warning", "failing", "unsupported" and "unknown".
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
+    /// The disk's problems, and why the latest query returned no data if it did not.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// The Unix time at which the figures were read, in milliseconds.
+    #[prost(int64, optional, tag = "5")]
+    pub read_at_ms: ::core::option::Option<i64>,
+    #[prost(int32, optional, tag = "6")]
+    pub temperature_celsius: ::core::option::Option<i32>,
+    /// The share of the rated write endurance that is used. It can exceed 100.
+    #[prost(uint64, optional, tag = "7")]
+    pub wear_percent: ::core::option::Option<u64>,
+    /// Uncorrectable errors during the disk's life.
+    #[prost(uint64, optional, tag = "8")]
+    pub media_errors: ::core::option::Option<u64>,
+    /// Sectors that the disk has replaced with spares.
+    #[prost(uint64, optional, tag = "9")]
+    pub reallocated_sectors: ::core::option::Option<u64>,
+    /// Sectors that the disk cannot read now.
+    #[prost(uint64, optional, tag = "10")]
+    pub pending_sectors: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -7889,6 +7977,391 @@ pub mod raid_service_server {
     }
 }
 /// Generated client implementations.
+pub mod raid_scrub_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reports and starts the scrub of a mirror, which reads both disks and repairs damaged data.
+    #[derive(Debug, Clone)]
+    pub struct RaidScrubServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RaidScrubServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RaidScrubServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RaidScrubServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RaidScrubServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the progress and the findings of the scrub.
+        pub async fn get_raid_scrub(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRaidScrubRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRaidScrubResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.RaidScrubService/GetRaidScrub",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.RaidScrubService", "GetRaidScrub"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts a scrub in the background, unless one is in progress. Fails unless both arrays are healthy.
+        pub async fn start_raid_scrub(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartRaidScrubRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartRaidScrubResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.RaidScrubService/StartRaidScrub",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.RaidScrubService", "StartRaidScrub"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod raid_scrub_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RaidScrubServiceServer.
+    #[async_trait]
+    pub trait RaidScrubService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the progress and the findings of the scrub.
+        async fn get_raid_scrub(
+            &self,
+            request: tonic::Request<super::GetRaidScrubRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRaidScrubResponse>,
+            tonic::Status,
+        >;
+        /// Starts a scrub in the background, unless one is in progress. Fails unless both arrays are healthy.
+        async fn start_raid_scrub(
+            &self,
+            request: tonic::Request<super::StartRaidScrubRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartRaidScrubResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reports and starts the scrub of a mirror, which reads both disks and repairs damaged data.
+    #[derive(Debug)]
+    pub struct RaidScrubServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RaidScrubServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RaidScrubServiceServer<T>
+    where
+        T: RaidScrubService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/machine.v1.RaidScrubService/GetRaidScrub" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRaidScrubSvc<T: RaidScrubService>(pub Arc<T>);
+                    impl<
+                        T: RaidScrubService,
+                    > tonic::server::UnaryService<super::GetRaidScrubRequest>
+                    for GetRaidScrubSvc<T> {
+                        type Response = super::GetRaidScrubResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRaidScrubRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaidScrubService>::get_raid_scrub(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRaidScrubSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.RaidScrubService/StartRaidScrub" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartRaidScrubSvc<T: RaidScrubService>(pub Arc<T>);
+                    impl<
+                        T: RaidScrubService,
+                    > tonic::server::UnaryService<super::StartRaidScrubRequest>
+                    for StartRaidScrubSvc<T> {
+                        type Response = super::StartRaidScrubResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartRaidScrubRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaidScrubService>::start_raid_scrub(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartRaidScrubSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RaidScrubServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "machine.v1.RaidScrubService";
+    impl<T> tonic::server::NamedService for RaidScrubServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
 pub mod key_rotation_service_client {
     #![allow(
         unused_variables,
@@ -10014,6 +10487,312 @@ pub mod gate_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "machine.v1.GateService";
     impl<T> tonic::server::NamedService for GateServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod disk_health_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reports the local disks' own health data (docs/operations/disk-health.md).
+    #[derive(Debug, Clone)]
+    pub struct DiskHealthServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl DiskHealthServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> DiskHealthServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DiskHealthServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DiskHealthServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the result of the last periodic check, without querying the disks.
+        pub async fn get_disk_health(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetDiskHealthRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDiskHealthResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.DiskHealthService/GetDiskHealth",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.DiskHealthService", "GetDiskHealth"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod disk_health_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DiskHealthServiceServer.
+    #[async_trait]
+    pub trait DiskHealthService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the result of the last periodic check, without querying the disks.
+        async fn get_disk_health(
+            &self,
+            request: tonic::Request<super::GetDiskHealthRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDiskHealthResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reports the local disks' own health data (docs/operations/disk-health.md).
+    #[derive(Debug)]
+    pub struct DiskHealthServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DiskHealthServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DiskHealthServiceServer<T>
+    where
+        T: DiskHealthService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/machine.v1.DiskHealthService/GetDiskHealth" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetDiskHealthSvc<T: DiskHealthService>(pub Arc<T>);
+                    impl<
+                        T: DiskHealthService,
+                    > tonic::server::UnaryService<super::GetDiskHealthRequest>
+                    for GetDiskHealthSvc<T> {
+                        type Response = super::GetDiskHealthResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetDiskHealthRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DiskHealthService>::get_disk_health(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetDiskHealthSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DiskHealthServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "machine.v1.DiskHealthService";
+    impl<T> tonic::server::NamedService for DiskHealthServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -105,7 +105,7 @@ impl RealCluster {
 
 #[tokio::test]
 async fn kubeadm_joins_with_the_printed_command_but_not_with_a_bad_token_or_ca() {
-    let cluster = RealCluster::start().await;
+    let cluster = Box::pin(RealCluster::start()).await;
     let day = Duration::from_secs(24 * 3600);
     let token = cluster.token(day).await;
     cluster.until_signed(token.id(), true).await;
