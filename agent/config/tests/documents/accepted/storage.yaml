@@ -3,6 +3,8 @@ kind: MachineConfig
 machine:
   role: controlplane
   hostname: cp1
+  encryption:
+    servers: [{url: "http://198.51.100.5:7500", thumbprint: klstuj9pW_HWWVak81g9oU7Q9caArDxA_2Mr-tST9JE}]
   extensions: [lvm, multipath, zfs]
   storage:
     zfs:
