@@ -52,7 +52,7 @@ install_recent() {
 
 # need_qemu: installs QEMU, and the UEFI firmware and software TPM for machines that boot from their own disk.
 need_qemu() {
-    need_packages ovmf swtpm
+    need_packages ovmf swtpm swtpm-tools
     if ! command -v qemu-system-x86_64 >/dev/null || ! command -v qemu-img >/dev/null; then
         install_recent qemu-system-x86 qemu-utils
     fi

@@ -8,6 +8,21 @@ use anyhow::{Context, bail};
 
 use crate::Deadline;
 
+const STATE_FILE: &str = "tpm2-00.permall";
+
+/// Creates a TPM with only the SHA-256 PCR bank. swtpm's default has four banks, and the emulated
+/// firmware hashes every boot image for each of them.
+fn create_state(directory: &Path) -> anyhow::Result<()> {
+    let directory = directory.display().to_string();
+    let args = ["--tpm2", "--tpmstate", &directory, "--pcr-banks", "sha256"];
+    let result = crate::run(Path::new("swtpm_setup"), &args, &[], 60)
+        .context("cannot run swtpm_setup; `just qemu` installs it")?;
+    if result.code != 0 {
+        bail!("swtpm_setup failed: {}{}", result.stdout, result.stderr);
+    }
+    Ok(())
+}
+
 /// A running swtpm process. Dropping it kills the process and keeps the TPM's state.
 pub(crate) struct Tpm {
     child: Child,
@@ -18,6 +33,9 @@ impl Tpm {
     /// Starts swtpm with its state in `directory`, which is created on the machine's first boot.
     pub(crate) fn start(directory: &Path) -> anyhow::Result<Self> {
         std::fs::create_dir_all(directory)?;
+        if !directory.join(STATE_FILE).exists() {
+            create_state(directory)?;
+        }
         let socket = directory.join("socket");
         // A power cut leaves the previous boot's socket behind.
         let _ = std::fs::remove_file(&socket);
