@@ -64,13 +64,16 @@ fn assert_unlocked_unattended(rig: &Rig, machine: &Machine) -> anyhow::Result<()
     Ok(())
 }
 
-#[test]
-fn upgrade_waits_for_a_server_and_rollback_needs_no_key() -> anyhow::Result<()> {
-    let (mut rig, servers) = rig_with_tang("tang-upgrade")?;
-    let mut machine = install(&mut rig)?;
+/// The trial boot has to wait for a server.
+fn upgrade_and_roll_back(
+    rig: &Rig,
+    machine: &mut Machine,
+    servers: &[TangServer],
+) -> anyhow::Result<()> {
+    machine.forget_console();
     // The next hourly check is far away, so the machine still accepts the upgrade.
     servers.iter().for_each(|server| server.set_running(false));
-    let (home, target) = (rig.home().to_owned(), node(&machine));
+    let (home, target) = (rig.home().to_owned(), node(machine));
     let upgrading = std::thread::spawn(move || upgrade(&home, &target, "0.0.1"));
     while !upgrading.is_finished() && !machine.console_text().contains(TRIAL_WAITS) {
         std::thread::sleep(std::time::Duration::from_secs(1));
@@ -86,17 +89,15 @@ fn upgrade_waits_for_a_server_and_rollback_needs_no_key() -> anyhow::Result<()> 
         60,
     )?;
     ensure!(limit.contains("1h 20min"), "{limit}");
-    rig.run(&machine, &["rollback"])?;
+    rig.run(machine, &["rollback"])?;
     machine.sh("grep '^IMAGE_VERSION=.*0.0.0' /usr/lib/os-release", 60)?;
-    assert_unlocked_unattended(&rig, &machine)?;
-    machine.cut_power();
-    rig.test_dir.done();
+    assert_unlocked_unattended(rig, machine)?;
     Ok(())
 }
 
 #[test]
-fn failed_trial_and_new_extension_need_no_key() -> anyhow::Result<()> {
-    let (mut rig, _servers) = rig_with_tang("tang-extension")?;
+fn failed_trial_upgrade_rollback_and_new_extension_need_no_key() -> anyhow::Result<()> {
+    let (mut rig, servers) = rig_with_tang("tang-upgrade")?;
     let [kit, extensions] = [
         rig.image.folder().join("kit"),
         rig.home().join("extensions"),
@@ -110,7 +111,7 @@ fn failed_trial_and_new_extension_need_no_key() -> anyhow::Result<()> {
         900,
     )?;
     ensure!(built.code == 0, "{}", built.stderr);
-    let machine = install(&mut rig)?;
+    let mut machine = install(&mut rig)?;
 
     let args = [
         "upgrade",
@@ -125,6 +126,7 @@ fn failed_trial_and_new_extension_need_no_key() -> anyhow::Result<()> {
         failed.stderr
     );
     assert_unlocked_unattended(&rig, &machine)?;
+    upgrade_and_roll_back(&rig, &mut machine, &servers)?;
 
     rig.edit_config("machine:\n", "machine:\n  extensions: [virtual-gpu]\n")?;
     rig.run(
