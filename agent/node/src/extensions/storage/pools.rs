@@ -38,6 +38,8 @@ const SUSPENDED_HINT: &str =
 pub(super) struct PoolMonitor {
     plan: ZfsPlan,
     record: ZfsRecord,
+    /// Set if the stored record was damaged, so that the machine may not know of an absent pool.
+    record_problem: Option<StorageProblem>,
     has_started: bool,
     /// The pools that have been imported since the monitor started. Only an operator removes such a pool.
     seen: BTreeSet<String>,
@@ -55,7 +57,7 @@ impl PoolMonitor {
         for paths in plan.pools.values_mut() {
             *paths = paths.iter().filter_map(|path| guardable(path)).collect();
         }
-        let mut record: ZfsRecord = read_json(Path::new(RECORD_FILE)).unwrap_or_default();
+        let (mut record, record_problem) = load_record(Path::new(RECORD_FILE));
         record.pools.retain(|name, _| !plan.ignored.contains(name));
         record
             .own_host_ids
@@ -63,6 +65,7 @@ impl PoolMonitor {
         Self {
             plan,
             record,
+            record_problem,
             ..Self::default()
         }
     }
@@ -247,6 +250,7 @@ impl PoolMonitor {
         blocked.retain(|path| is_urgent || self.missing.contains(path) || guards::is_blocked(path));
         self.missing = missing;
         let mut problems = guards::block_only(&blocked)?;
+        problems.extend(self.record_problem.clone());
         let expected = self.plan.expected_pools(&self.record);
         let pools: BTreeSet<_> = expected.iter().chain(self.errors.keys()).collect();
         for pool in pools {
@@ -292,6 +296,18 @@ impl PoolMonitor {
     }
 }
 
+fn load_record(path: &Path) -> (ZfsRecord, Option<StorageProblem>) {
+    let record = read_json(path);
+    let problem = (record.is_none() && path.exists()).then(|| {
+        StorageProblem::warning(
+            "ZFS pools",
+            "the record of this machine's pools was damaged, so an absent pool may go unnoticed",
+            "list the pools in machine.storage.zfs.pools; then run machinectl service restart machined-storage",
+        )
+    });
+    (record.unwrap_or_default(), problem)
+}
+
 /// Resolves a mount point, unless blocking it would break the OS.
 fn guardable(path: &str) -> Option<String> {
     let path = guards::resolve(path);
@@ -325,4 +341,20 @@ fn write_host_id(path: &str, id: u32) -> anyhow::Result<()> {
     durable::make_directories(file.parent().unwrap_or(file))
         .and_then(|()| durable::write_atomically(file, &id.to_ne_bytes(), 0o644))
         .with_context(|| format!("cannot write the ZFS host ID to {path}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_record_is_reported_and_a_missing_record_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("zfs.json");
+        assert!(load_record(&path).1.is_none());
+        write_json(&path, &ZfsRecord::default()).unwrap();
+        assert!(load_record(&path).1.is_none());
+        durable::write_atomically(&path, b"{\"pools", 0o600).unwrap();
+        assert!(load_record(&path).1.unwrap().message.contains("damaged"));
+    }
 }
