@@ -4,6 +4,8 @@
 mod bad_sectors;
 #[path = "long_mirror/disk_health.rs"]
 mod disk_health;
+#[path = "long_mirror/firmware.rs"]
+mod firmware;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

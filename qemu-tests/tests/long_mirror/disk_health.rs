@@ -47,6 +47,8 @@ fn nvme_critical_warning_is_reported_until_it_clears() -> anyhow::Result<()> {
     machine.sh(CHECK_NOW, 180)?;
     wait_for_health(&rig, &mut machine, "second", "healthy")?;
     machine.console(&format!("disk-unhealthy {device} is resolved"), 180)?;
+    // This check shares the machine, to save a boot.
+    super::firmware::check_keyboard_driver_and_crash_dumps(&mut machine)?;
     machine.cut_power();
     rig.test_dir.done();
     Ok(())

@@ -53,21 +53,40 @@ pub(super) fn store(record: &MirrorRecord) {
 /// Writes this boot's record to the firmware if an earlier write has failed. Returns the error for
 /// as long as the firmware does not have the record.
 pub(super) fn retry_store() -> Option<String> {
-    /// The time, the record and the error of the last attempt.
-    static LAST_ATTEMPT: Mutex<Option<(Instant, MirrorRecord, Option<String>)>> = Mutex::new(None);
+    static LAST_ATTEMPT: Mutex<Option<WriteAttempt>> = Mutex::new(None);
 
     let record = load_for_current_boot()?;
     let mut last = LAST_ATTEMPT.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((at, attempted, error)) = &*last
-        && *attempted == record
-        && (error.is_none() || at.elapsed() < RETRY_INTERVAL)
+    write_if_due(
+        &mut last,
+        record,
+        Instant::now(),
+        write_variable_if_different,
+    )
+}
+
+struct WriteAttempt {
+    at: Instant,
+    record: MirrorRecord,
+    error: Option<String>,
+}
+
+fn write_if_due(
+    last: &mut Option<WriteAttempt>,
+    record: MirrorRecord,
+    at: Instant,
+    write: impl FnOnce(&MirrorRecord) -> anyhow::Result<()>,
+) -> Option<String> {
+    if let Some(last) = last
+        && last.record == record
+        && (last.error.is_none() || at < last.at + RETRY_INTERVAL)
     {
-        return error.clone();
+        return last.error.clone();
     }
-    let error = write_variable_if_different(&record).err();
-    let error = error.map(|error| format!("{error:#}"));
-    *last = Some((Instant::now(), record, error.clone()));
-    error
+    let error = write(&record).err().map(|error| format!("{error:#}"));
+    last.insert(WriteAttempt { at, record, error })
+        .error
+        .clone()
 }
 
 fn write_variable_if_different(record: &MirrorRecord) -> anyhow::Result<()> {
@@ -75,4 +94,28 @@ fn write_variable_if_different(record: &MirrorRecord) -> anyhow::Result<()> {
         firmware::write_variable(RECORD_VARIABLE, &serde_json::to_vec(record)?)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_write_is_reported_until_a_retry_succeeds() {
+        let (mut last, start) = (None, Instant::now());
+        let mut attempt = |mirror: &str, seconds, is_full: bool| {
+            let id = serde_json::json!({"etcd": mirror, "state": mirror});
+            let record = MirrorRecord::empty(serde_json::from_value(id).unwrap());
+            let at = start + Duration::from_secs(seconds);
+            write_if_due(&mut last, record, at, |_| {
+                anyhow::ensure!(!is_full, "full");
+                Ok(())
+            })
+        };
+        assert_eq!(attempt("a", 0, true).as_deref(), Some("full"));
+        assert_eq!(attempt("a", 59, false).as_deref(), Some("full"));
+        assert_eq!(attempt("a", 60, false), None);
+        assert_eq!(attempt("a", 200, true), None, "nothing has to be written");
+        assert_eq!(attempt("b", 201, true).as_deref(), Some("full"));
+    }
 }
