@@ -52,9 +52,11 @@ const IDENTITY: [&str; 11] = [
     "cluster.etcd.external",
 ];
 
-/// Directories whose leftover files are allowed. They are no longer used and disappear at the next
+/// Paths whose leftover files are allowed. They are no longer used and disappear at the next
 /// reboot.
-const REMOVED_AT_REBOOT: [&str; 2] = [
+const REMOVED_AT_REBOOT: [&str; 3] = [
+    // `config_change` refuses to turn Tang off, so only a reset and its reboot remove the servers.
+    crate::render::TANG_SETTINGS_FILE,
     // An API server that is still waiting for the maintenance lock to restart reads these files.
     "/etc/kubernetes/files/",
     // `until_boot` reports that this change needs a reboot.
