@@ -3,8 +3,8 @@
 use anyhow::{Context, ensure};
 use qemu_tests::disk_rig::{BOOT_TIMEOUT, Rig, SERVING, assert_marker, node, write_marker};
 use qemu_tests::{
-    Deadline, Machine, UPGRADE_TIMEOUT, empty_disk, machinectl_fails, peer_script, release, run,
-    upgrade,
+    Deadline, Machine, NvmeDisk, UPGRADE_TIMEOUT, empty_disk, machinectl_fails, peer_script,
+    release, run, upgrade,
 };
 
 use crate::steps::{
@@ -211,7 +211,7 @@ fn neither_the_tpm_nor_tang_unlocks_the_disks_alone() -> anyhow::Result<()> {
     machine.console(NO_SERVER, BOOT_TIMEOUT)?;
     machine.cut_power();
     let (key, _) = recovery_key(&rig, "cp1")?;
-    assert_rescue_system_needs_the_key(&mut rig, &key)?;
+    assert_rescue_system_needs_the_key(&rig, &key)?;
 
     eprintln!("booting the disks with Tang and a new TPM");
     rig.spec.forwarded_ports = ports;
@@ -231,22 +231,25 @@ fn neither_the_tpm_nor_tang_unlocks_the_disks_alone() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without its agent, the installer image is a Debian system with stock tools.
-fn assert_rescue_system_needs_the_key(rig: &mut Rig, key: &str) -> anyhow::Result<()> {
-    std::fs::remove_file(rig.home().join("stick.iso"))?;
-    rig.attach_installer(&[])?;
-    let mut rescue = rig.power_on(&[])?;
-    rig.server().usb_stick = None;
+/// Without its agent, a new disk image is a Debian system with stock tools. That system gets the
+/// machine's TPM and a copy of one disk.
+fn assert_rescue_system_needs_the_key(rig: &Rig, key: &str) -> anyhow::Result<()> {
+    let [system, copy] = ["rescue", "copy"].map(|serial| NvmeDisk::new(rig.home(), serial));
+    rig.image.disk(&system.file)?;
+    std::fs::copy(&rig.first.file, &copy.file)?;
+    let mut rescue = rig.power_on(&[&system])?;
     rescue.console("machined: maintenance", BOOT_TIMEOUT)?;
     rescue.sh("systemctl stop machined", 120)?;
     let mut bays = rig.bays()?;
-    bays.insert(0, &rig.first)?;
-    bays.insert(1, &rig.second)?;
+    bays.insert(1, &copy)?;
     rescue.sh(
-        "until test $(blkid -t TYPE=linux_raid_member | wc -l) = 4; do sleep 1; done",
+        "until test $(blkid -t TYPE=linux_raid_member | wc -l) = 2; do sleep 1; done",
         120,
     )?;
-    rescue.sh("mdadm --assemble --scan --config=partitions", 120)?;
+    rescue.sh(
+        "for n in 6 7; do mdadm --assemble --run /dev/md$n /dev/nvme1n1p$n; done",
+        120,
+    )?;
     for volume in ["state", "etcd"] {
         let open = format!(
             "cryptsetup open --test-passphrase $(blkid -t LABEL=machined-{volume} -o device)"
