@@ -231,7 +231,7 @@ fn neither_the_tpm_nor_tang_unlocks_the_disks_alone() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without its agent, a new disk image is a Debian system with stock tools. That system gets the
+/// Simulates a rescue system by booting a fresh image and stopping machined. The VM gets the stolen
 /// machine's TPM and a copy of one disk.
 fn assert_rescue_system_needs_the_key(rig: &Rig, key: &str) -> anyhow::Result<()> {
     let [system, copy] = ["rescue", "copy"].map(|serial| NvmeDisk::new(rig.home(), serial));
