@@ -134,9 +134,12 @@ impl DiskBays {
         self.0.execute("qom-set", &arguments).map(drop)
     }
 
-    /// Inserts a disk into an empty bay.
+    /// Inserts a new or a removed disk into an empty bay.
     pub fn insert(&mut self, bay: usize, disk: &NvmeDisk) -> anyhow::Result<()> {
         let id = &disk.serial;
+        // QEMU keeps the drive of a removed disk. For a new disk, this command only prints a message.
+        let delete = json!({"command-line": format!("drive_del {id}-drive")});
+        self.0.execute("human-monitor-command", &delete)?;
         self.monitor_command(&format!("drive_add 0 {}", disk.drive()))?;
         self.monitor_command(&format!(
             "device_add nvme,id={id},serial={id},drive={id}-drive,bus=bay{bay}"
