@@ -11,6 +11,7 @@ mod machine;
 mod network;
 mod secrets;
 mod syslog;
+mod takeover;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -23,6 +24,7 @@ pub(crate) use machine::*;
 pub(crate) use network::*;
 pub(crate) use secrets::*;
 pub(crate) use syslog::*;
+pub(crate) use takeover::*;
 
 /// The `apiVersion` of every document that this build accepts.
 pub const API_VERSION: &str = "machined/v1";

@@ -12,7 +12,7 @@ use crate::types::{
     DiskUnlock, Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname,
     KubeProxySettings, KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings,
     OutgoingProxy, RevokedClient, Role, RunningComponentVersions, SubjectAltName, SyslogSettings,
-    TangServer, VirtualIp,
+    Takeover, TangServer, VirtualIp,
 };
 
 /// The validated desired state of one machine. Only [`crate::parse_and_validate`] creates it.
@@ -42,6 +42,7 @@ pub struct MachineConfig {
     pub(crate) control_plane_endpoint: Endpoint,
     pub(crate) control_planes: Vec<IpAddr>,
     pub(crate) virtual_ip: Option<VirtualIp>,
+    pub(crate) takeover: Option<Takeover>,
     pub(crate) revoked_clients: Vec<RevokedClient>,
     pub(crate) node_load_balancer: bool,
     pub(crate) start_timeout: Duration,
@@ -239,6 +240,12 @@ impl MachineConfig {
         let both = |vip: &VirtualIp| [Some(vip.address), vip.second];
         let both = self.virtual_ip.as_ref().map(both);
         both.into_iter().flatten().flatten()
+    }
+
+    /// The takeover of a kubeadm or Talos cluster, while it is in progress.
+    #[must_use]
+    pub fn takeover(&self) -> Option<&Takeover> {
+        self.takeover.as_ref()
     }
 
     /// Whether this node runs a local load balancer for the API servers.

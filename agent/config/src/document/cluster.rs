@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{ArgSection, EtcdBackupSection};
+use super::{ArgSection, EtcdBackupSection, TakeoverSection};
 use crate::types::{EtcdRunAs, KubernetesVersion, PathType, ProxyMode};
 
 /// Settings that all machines of the cluster share.
@@ -84,6 +84,9 @@ pub(crate) struct ClusterSection {
     /// Whether control planes have the label `node.kubernetes.io/exclude-from-external-load-balancers`, which makes MetalLB and cloud
     /// load balancers skip them. Defaults to `true`, as in kubeadm. `false` removes the label, unless `machine.kubelet.nodeLabels` sets it.
     pub(crate) exclude_control_planes_from_load_balancers: Option<bool>,
+    /// Joins a running kubeadm or Talos cluster, to replace its machines one by one. While this section is set, the agents change no
+    /// existing add-on, and refuse bootstrap, minor version upgrades and key rotations. Remove it after the last old machine is retired.
+    pub(crate) takeover: Option<TakeoverSection>,
 }
 
 /// A virtual IP that fails over between control planes, using VRRP. The control planes must be on the same layer 2 network. A plain string

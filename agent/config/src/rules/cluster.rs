@@ -6,14 +6,17 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::components::{control_plane, proxy};
-use super::{backup, duration, etcd, manifests, revoked_clients, runtime, subnets, virtual_ip};
+use super::{
+    backup, duration, etcd, manifests, revoked_clients, runtime, subnets, takeover, virtual_ip,
+};
 use crate::document::{ClusterSection, NetworkAddonKind};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::types::{
     Arg, ComponentImageSource, ComponentSettings, Endpoint, EtcdBackupSettings, EtcdRunAs,
-    KubeProxySettings, KubernetesVersion, NetworkAddon, RevokedClient, VirtualIp, check_dns_label,
+    KubeProxySettings, KubernetesVersion, NetworkAddon, RevokedClient, Takeover, VirtualIp,
+    check_dns_label,
 };
 
 /// The validated `cluster` section. Invalid values are `None` or omitted.
@@ -23,6 +26,7 @@ pub(super) struct ValidatedCluster {
     pub(super) endpoint: Option<Endpoint>,
     pub(super) control_planes: Vec<IpAddr>,
     pub(super) virtual_ip: Option<VirtualIp>,
+    pub(super) takeover: Option<Takeover>,
     pub(super) revoked_clients: Vec<RevokedClient>,
     pub(super) node_load_balancer: bool,
     pub(super) start_timeout: Duration,
@@ -63,6 +67,7 @@ pub(super) fn validate(
         &section.control_plane_endpoint,
     );
     let control_planes = etcd::validate_control_plane_addresses(&section, &at, report);
+    let takeover = takeover::validate(&section, &at, report);
     let virtual_ip = section.virtual_ip.and_then(|section| {
         virtual_ip::validate(&section, endpoint.as_ref(), &at.key("virtualIP"), report)
     });
@@ -144,6 +149,7 @@ pub(super) fn validate(
         control_planes,
         node_load_balancer: section.node_load_balancer.unwrap_or(virtual_ip.is_some()),
         virtual_ip,
+        takeover,
         start_timeout,
         pod_subnets,
         service_subnets,

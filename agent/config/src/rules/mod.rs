@@ -28,6 +28,7 @@ mod storage;
 mod subnets;
 mod swap;
 mod syslog;
+mod takeover;
 mod virtual_ip;
 
 pub use apis::{RemovedApi, removed_apis, stable_api_kinds};
@@ -242,6 +243,7 @@ pub(crate) fn validate_machine_config(
         control_plane_endpoint: cluster.endpoint?,
         control_planes: cluster.control_planes,
         virtual_ip: cluster.virtual_ip,
+        takeover: cluster.takeover,
         revoked_clients: cluster.revoked_clients,
         node_load_balancer: cluster.node_load_balancer,
         start_timeout: cluster.start_timeout,

@@ -22,6 +22,7 @@ mod runtime;
 mod san;
 mod storage;
 mod syslog;
+mod takeover;
 mod version;
 mod virtual_ip;
 
@@ -56,6 +57,7 @@ pub use storage::{
     ZfsSettings, is_pool_mount_path,
 };
 pub use syslog::SyslogSettings;
+pub use takeover::{OldMachine, Takeover, TakeoverSource};
 pub use version::KubernetesVersion;
 pub use virtual_ip::VirtualIp;
 
