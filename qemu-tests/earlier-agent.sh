@@ -1,10 +1,10 @@
 #!/bin/bash
 # earlier-agent.sh: prints the path of the previous release's agent. It is built from this repository's history, once.
-# machined-offsite, machinectl and the folder `source` are beside it.
+# machined-offsite, machinectl and the folder `source` are beside it. EARLIER_COMMIT selects another commit.
 set -euo pipefail
 repository=$(dirname "$(readlink -f "$0")")/..
 . "$repository/image/lib.sh"
-commit=8e6b4cd4
+commit=${EARLIER_COMMIT:-8e6b4cd4}
 folder=$cache_root/earlier-agent/$commit
 if [ ! -x "$folder/machinectl" ]; then
     log "building the agent and machinectl of $commit, once: about 10 min"
