@@ -9,6 +9,7 @@ mod disk_reader;
 mod machine_warnings;
 mod options;
 mod rollout;
+mod takeover;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -71,16 +72,40 @@ impl ClusterFile {
         secrets: Option<&Path>,
         keys: &SecretsKeyArgs,
     ) -> Result<Self, Failure> {
+        Self::read_with_base_dir(path, None, secrets, keys)
+    }
+
+    /// Like [`Self::read`], but resolves paths and reports problems as if the file were in
+    /// `base_dir`.
+    pub fn read_with_base_dir(
+        path: &Path,
+        base_dir: Option<&Path>,
+        secrets: Option<&Path>,
+        keys: &SecretsKeyArgs,
+    ) -> Result<Self, Failure> {
+        if let Some(dir) = base_dir.filter(|dir| !dir.is_dir()) {
+            return Err(Failure::usage(format!(
+                "--base-dir {} is not a directory",
+                dir.display()
+            )));
+        }
         if path == Path::new("-") && secrets == Some(path) {
             return Err(Failure::usage(
                 "the cluster file and the secrets cannot both come from standard input",
+            )
+            .with_next_step(
+                "write the cluster file to a temporary file, and pass -f FILE --base-dir DIR",
             ));
         }
         let bytes = read_bytes(path)?;
         let secrets = secrets
             .map(|path| SecretsFile::read(path, keys))
             .transpose()?;
-        Self::from_bytes(path, &bytes, secrets.map(|file| file.secrets), keys)
+        let path = match base_dir.zip(path.file_name()) {
+            Some((dir, name)) => dir.join(name),
+            None => path.to_owned(),
+        };
+        Self::from_bytes(&path, &bytes, secrets.map(|file| file.secrets), keys)
             .map_err(|invalid| invalid.failure)
     }
 
@@ -167,7 +192,8 @@ impl ClusterFile {
         Ok(Self {
             path: path.to_owned(),
             release_version: release.and_then(|release| release.version.parse().ok()),
-            kubernetes_minor: checks.kubernetes_minor(),
+            kubernetes_minor: takeover::template_minor(&definition, &cluster_id)
+                .unwrap_or_else(|| checks.kubernetes_minor()),
             rollout,
             removed_endpoints: checks.removed_endpoints,
             config_warnings: checks.warnings,

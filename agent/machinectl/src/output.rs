@@ -126,6 +126,20 @@ pub fn print_result(
     }
 }
 
+/// Returns the `error` object of a command's JSON output.
+pub fn failure_to_json(failure: &Failure) -> Value {
+    serde_json::json!({ "code": failure.kind as u8, "message": failure.message, "next": failure.next })
+}
+
+/// Prints an object that has only the field `error`, if the format is JSON or YAML.
+pub fn print_failure(format: OutputFormat, failure: &Failure) {
+    let value = serde_json::json!({ "error": failure_to_json(failure) });
+    // The caller returns the original failure, which a write error must not replace.
+    if let Err(error) = print_result(format, &value, String::new) {
+        crate::tell!("warning: {error}");
+    }
+}
+
 /// Formats a boolean as `yes` or `no` for a table cell.
 pub fn yes_or_no(value: bool) -> String {
     if value { "yes".into() } else { "no".into() }

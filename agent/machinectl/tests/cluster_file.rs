@@ -6,6 +6,8 @@
     reason = "a failed test may panic, and test files need no atomic writes"
 )]
 
+#[path = "cluster_file/automation.rs"]
+mod automation;
 mod common;
 mod fake;
 

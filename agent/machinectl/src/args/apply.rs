@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 
 use super::OutputArgs;
+use crate::cluster_file::ClusterFile;
+use crate::failure::Failure;
 use crate::secrets_file::SecretsKeyArgs;
 use crate::time::{parse_certificate_lifetime, parse_duration};
 
@@ -13,8 +15,11 @@ use crate::time::{parse_certificate_lifetime, parse_duration};
 #[derive(Debug, Args)]
 pub struct ClusterFileArgs {
     /// Cluster file. Use `-` for stdin.
-    #[arg(short, long, value_name = "FILE", default_value = "cluster.yaml", value_hint = ValueHint::FilePath)]
+    #[arg(short, long, value_name = "FILE", default_value = ClusterFileArgs::DEFAULT_FILE, value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
+    /// Directory against which the cluster file's relative paths are resolved. Defaults to the file's own directory.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub base_dir: Option<PathBuf>,
     /// Cluster secrets file, instead of the one that the cluster file names. Use `-` for stdin.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
@@ -24,12 +29,51 @@ pub struct ClusterFileArgs {
 }
 
 impl ClusterFileArgs {
+    /// The cluster file that is read without `-f`.
+    pub const DEFAULT_FILE: &str = "cluster.yaml";
+
+    /// Reads and validates the cluster file with its secrets.
+    pub fn read(&self) -> Result<ClusterFile, Failure> {
+        let (base_dir, secrets) = (self.base_dir.as_deref(), self.secrets.as_deref());
+        ClusterFile::read_with_base_dir(&self.file, base_dir, secrets, &self.keys())
+    }
+
     /// Returns the keys that decrypt the secrets and the included files.
     pub fn keys(&self) -> SecretsKeyArgs {
         SecretsKeyArgs {
             identity: self.identity.clone(),
             ..SecretsKeyArgs::default()
         }
+    }
+}
+
+/// Like [`ClusterFileArgs`], for a command that otherwise uses a context.
+#[derive(Debug, Args)]
+pub struct OptionalClusterFileArgs {
+    /// Take the addresses and credentials from this cluster file instead of a context. Use `-` for stdin.
+    #[arg(short = 'f', long = "file", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub cluster_file: Option<PathBuf>,
+    /// Directory against which the cluster file's relative paths are resolved. Defaults to the file's own directory.
+    #[arg(long, value_name = "DIR", requires = "cluster_file", value_hint = ValueHint::DirPath)]
+    pub base_dir: Option<PathBuf>,
+    /// Cluster secrets file, instead of the one that the cluster file names. Use `-` for stdin.
+    #[arg(long, value_name = "FILE", requires = "cluster_file", value_hint = ValueHint::FilePath)]
+    pub secrets: Option<PathBuf>,
+    /// File with the age private key that decrypts the secrets. Defaults to $MACHINECTL_IDENTITY, or else $SOPS_AGE_KEY_FILE.
+    #[arg(long, value_name = "FILE", requires = "cluster_file", value_hint = ValueHint::FilePath)]
+    pub identity: Option<PathBuf>,
+}
+
+impl OptionalClusterFileArgs {
+    /// Reads and validates the cluster file, if the command line names one.
+    pub fn read(&self) -> Result<Option<ClusterFile>, Failure> {
+        let source = self.cluster_file.clone().map(|file| ClusterFileArgs {
+            file,
+            base_dir: self.base_dir.clone(),
+            secrets: self.secrets.clone(),
+            identity: self.identity.clone(),
+        });
+        source.as_ref().map(ClusterFileArgs::read).transpose()
     }
 }
 
@@ -66,6 +110,9 @@ pub struct ClusterPlanArgs {
     /// Use the Helm charts that the control planes have stored, without running Helm. Changes to versions and values are not applied.
     #[arg(long, conflicts_with_all = ["renew_chart_certificates", "regenerate_chart_secrets"])]
     pub use_stored_charts: bool,
+    /// During a takeover, let a control plane join an etcd cluster that has one voter. Both members must then stay up.
+    #[arg(long)]
+    pub allow_two_voters: bool,
     /// Reboot the machines that have settings which need a reboot, one at a time.
     #[arg(long)]
     pub reboot: bool,
@@ -98,6 +145,9 @@ pub struct ApplyClusterArgs {
     /// codes.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub consoles: Option<PathBuf>,
+    /// Directory for the etcd snapshots that a takeover saves before each control plane joins. Defaults to `snapshots` beside the contexts file.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub snapshot_dir: Option<PathBuf>,
     /// How long to wait for unreachable machines, which may still be booting.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub wait_for_machines: Duration,
@@ -158,6 +208,12 @@ pub struct GenSeedArgs {
     /// The cluster file and its secrets.
     #[command(flatten)]
     pub source: ClusterFileArgs,
+    /// Use only the secrets, for a machine whose address is not known yet. This is the default with --secrets if there is no cluster.yaml.
+    #[arg(long, requires = "secrets", conflicts_with_all = ["file", "base_dir"])]
+    pub no_cluster_file: bool,
+    /// File in cloud-init's network-config format, to use instead of the cluster file's network settings.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub network_config: Option<PathBuf>,
     /// Validity of the enrolment bundle.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_certificate_lifetime)]
     pub ttl: Duration,

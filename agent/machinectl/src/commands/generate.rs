@@ -157,14 +157,15 @@ fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+fn check_machine_name(name: &str) -> Result<(), Failure> {
+    name.parse::<Hostname>().map(drop).map_err(|problem| {
+        Failure::usage(format!("machine name {name} {}", problem.message))
+            .with_next_step(problem.hint.unwrap_or_default())
+    })
+}
+
 fn enrolment(args: &GenEnrolmentArgs) -> Result<(), Failure> {
-    if let Err(problem) = args.name.parse::<Hostname>() {
-        let hint = problem.hint.unwrap_or_default();
-        return Err(
-            Failure::usage(format!("machine name {} {}", args.name, problem.message))
-                .with_next_step(hint),
-        );
-    }
+    check_machine_name(&args.name)?;
     let secrets = match &args.file {
         Some(path) => {
             let cluster = ClusterFile::read(path, None, &Default::default())?;

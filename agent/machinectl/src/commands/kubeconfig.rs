@@ -5,15 +5,20 @@ use std::path::{Path, PathBuf};
 use machined_proto::v1::KubeconfigRequest;
 
 use crate::args::{GlobalArgs, KubeconfigArgs};
+use crate::cluster_file::{self, ClusterFile};
 use crate::context;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::identity::{self, ClientCertSpec};
 use crate::kubeconfig::{self, MergeOptions};
 use crate::session::Session;
 
 /// Fetches an admin kubeconfig and merges it into the local kubeconfig file, or prints it.
 pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(), Failure> {
-    let session = Session::open(common)?;
+    let session = match args.source.read()? {
+        Some(cluster) => session_for_control_planes(common, &cluster)?,
+        None => Session::open(common)?,
+    };
     let fetched = fetch(&session, &args).await?;
     let merge = MergeOptions {
         server: args.server.as_deref(),
@@ -45,6 +50,22 @@ pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(),
     Ok(())
 }
 
+/// Returns a session whose admin certificate exists only in memory.
+fn session_for_control_planes(
+    common: &GlobalArgs,
+    cluster: &ClusterFile,
+) -> Result<Session, Failure> {
+    let machines = cluster.definition.present_machines();
+    let nodes = machines
+        .filter(|machine| machine.role.is_control_plane())
+        .filter_map(cluster_file::target_of)
+        .map(|target| target.to_context_node())
+        .collect();
+    let (name, admin) = (&cluster.definition.name, ClientCertSpec::admin());
+    let context = identity::new_context_with_client_cert(name, nodes, &cluster.secrets, &admin)?;
+    Ok(Session::with_temporary_context(common, context))
+}
+
 /// Requests a kubeconfig from each target in turn and returns the first that is issued.
 async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failure> {
     let seconds = args.lifetime.map_or(0, |lifetime| lifetime.as_secs());
@@ -55,6 +76,13 @@ async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failu
     for target in session.targets()? {
         let answer = async {
             let link = session.connect(&target).await?;
+            // Whoever holds an enrolment bundle must not choose the API server that a pipeline uses.
+            if args.source.cluster_file.is_some() && !link.is_configured() {
+                return Err(
+                    Failure::refused(format!("{target}: the machine has no config yet"))
+                        .with_next_step("enrol the machine with: machinectl apply"),
+                );
+            }
             link.await_response("kubeconfig", link.machine_client().kubeconfig(request))
                 .await
         };

@@ -3,31 +3,35 @@
 
 mod iso;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use machine_config::{Interface, InterfaceSelector, NetworkSettings};
+use machine_config::{ClusterSecrets, Interface, InterfaceSelector, NetworkSettings};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::args::{GenSeedArgs, OutputFormat};
-use crate::cluster_file::ClusterFile;
+use crate::args::{ClusterFileArgs, GenSeedArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::secrets_file::SecretsFile;
 use crate::{identity, output};
 
 /// The volume label by which a machine recognizes a NoCloud seed.
 const SEED_LABEL: &str = "CIDATA";
 
 pub(super) fn run(args: &GenSeedArgs) -> Result<(), Failure> {
-    let (source, name) = (&args.source, args.name.as_str());
-    let cluster = ClusterFile::read(&source.file, source.secrets.as_deref(), &source.keys())?;
-    let network = cluster.present_machine(name)?.1.config.network();
-    let bundle = identity::issue_enrolment_bundle(&cluster.secrets, name, &[], args.ttl)?;
+    let name = args.name.as_str();
+    let (secrets, network) = read_secrets_and_network(args)?;
+    let bundle = identity::issue_enrolment_bundle(&secrets, name, &[], args.ttl)?;
     let meta_data = format!("instance-id: {name}\n");
-    let (network_config, left_out) = network_config(network);
-    let network_config = network_config
-        .map(|value| output::to_json_or_yaml(&value, OutputFormat::Yaml))
-        .transpose()?;
+    let (network_config, left_out) = match (&args.network_config, &network) {
+        (Some(path), _) => (Some(read_network_config(path)?), 0),
+        (None, Some(network)) => {
+            let (value, left_out) = network_config(network);
+            let text = value.map(|value| output::to_json_or_yaml(&value, OutputFormat::Yaml));
+            (text.transpose()?.map(String::into_bytes), left_out)
+        }
+        (None, None) => (None, 0),
+    };
     let mut contents = vec![
         ("meta-data", meta_data.as_bytes()),
         ("user-data", bundle.expose().as_bytes()),
@@ -35,7 +39,7 @@ pub(super) fn run(args: &GenSeedArgs) -> Result<(), Failure> {
     contents.extend(
         network_config
             .as_ref()
-            .map(|text| ("network-config", text.as_bytes())),
+            .map(|bytes| ("network-config", bytes.as_slice())),
     );
     let image = Zeroizing::new(iso::build_image(SEED_LABEL, contents));
     let path = args.output.clone();
@@ -48,6 +52,7 @@ pub(super) fn run(args: &GenSeedArgs) -> Result<(), Failure> {
         );
     }
     let addresses = match network_config {
+        Some(_) if args.network_config.is_some() => "the given network-config",
         Some(_) => "the config's network settings",
         None => "no network settings, so the machine uses DHCP until it has its config",
     };
@@ -56,6 +61,37 @@ pub(super) fn run(args: &GenSeedArgs) -> Result<(), Failure> {
         path.display()
     );
     Ok(())
+}
+
+/// Returns the secrets and, if there is a cluster file, the machine's network settings.
+fn read_secrets_and_network(
+    args: &GenSeedArgs,
+) -> Result<(ClusterSecrets, Option<NetworkSettings>), Failure> {
+    let source = &args.source;
+    let lacks_default_file = source.file == Path::new(ClusterFileArgs::DEFAULT_FILE)
+        && source.file.symlink_metadata().is_err();
+    if let Some(path) = &source.secrets
+        && (args.no_cluster_file || lacks_default_file)
+    {
+        super::check_machine_name(&args.name)?;
+        return Ok((SecretsFile::read(path, &source.keys())?.secrets, None));
+    }
+    let cluster = source.read()?;
+    let (_, rendered) = cluster.present_machine(&args.name)?;
+    let network = rendered.config.network().clone();
+    Ok((cluster.secrets, Some(network)))
+}
+
+/// Reads a `network-config` file, and validates it with the parser that the machine uses.
+fn read_network_config(path: &Path) -> Result<Vec<u8>, Failure> {
+    let bytes = files::read_up_to_config_limit(path)?;
+    machine_config::parse_cloud_init_network_config(&bytes).map_err(|problems| {
+        Failure::refused(format!(
+            "{} is not a valid network-config: {problems}",
+            path.display()
+        ))
+    })?;
+    Ok(bytes)
 }
 
 /// Converts the settings to cloud-init's `network-config`, version 1. Also returns the number of
