@@ -24,6 +24,12 @@ if [[ " ${*:-upgrade} " == *" upgrade "* ]]; then
     export MACHINED_RELEASES=$here/../target/releases-bench
     MACHINED_VERSION=0.0.1 "$here/release.sh" "$MACHINED_RELEASES/0.0.1.release"
 fi
+if [[ " ${*:-terraform} " == *" terraform "* ]]; then
+    PATH=$PATH:$("$here/../.ci/tool" go tofu)/bin
+    export PROVIDER_MIRROR=$here/../target/provider-bench
+    rm -rf "$PROVIDER_MIRROR"
+    "$here/../agent/terraform-provider/package.sh" "$MACHINECTL" "$PROVIDER_MIRROR" >&2
+fi
 export STORY_LOGS=$cache_root/bench
 mkdir -p "$STORY_LOGS"
 # However it ends, the disks go; consoles and files of what failed stay. Machines end with the bench by themselves.

@@ -24,6 +24,7 @@ mod server;
 mod shell;
 mod snapshot;
 mod storage;
+mod tofu;
 mod tpm;
 mod vm;
 mod web;
@@ -44,13 +45,14 @@ pub use lone::{
 pub use pods::{pods_ready, until_kubectl_prints};
 pub use registry::{PushedImage, Registry, peer_script};
 pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, release, upgrade};
-pub use repository::{Repository, SecretsFormat};
+pub use repository::{Repository, SecretsFormat, private_lines};
 pub use requests::ApiRequests;
-pub use routed::{OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, Topology};
+pub use routed::{OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, Topology, enter_routed_network};
 pub use seed::{add_static_address, create_seed_disk, create_seed_iso};
 pub use server::{Server, empty_disk};
 pub use snapshot::{RoutedStage, Stage, cached_files};
 pub use storage::Storage;
+pub use tofu::Tofu;
 pub use vm::{Image, Lan, Machine, REGISTRY, Spec, TestDir};
 pub use web::serve;
 

@@ -228,7 +228,7 @@ impl Repository {
 }
 
 /// Returns the lines of the private keys in a secrets file, and its tokens and symmetric keys.
-fn private_lines(text: &str) -> Vec<String> {
+pub fn private_lines(text: &str) -> Vec<String> {
     let (mut lines, mut in_key) = (Vec::new(), false);
     for line in text.lines().map(str::trim) {
         if line.starts_with("-----") {

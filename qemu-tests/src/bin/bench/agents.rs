@@ -3,6 +3,7 @@
 //! and report that it matches their own.
 
 mod simulated;
+pub mod terraform;
 
 use std::convert::Infallible;
 use std::io::Read;
@@ -73,23 +74,16 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let documents = gen_config(shop.path(), "bench", &args)?;
     let accepted = start_simulated_agents(&documents, &names, Ipv4Addr::UNSPECIFIED)?;
 
-    let address = |index: usize| format!("127.1.{}.{}", index / 250, index % 250 + 1);
-    let (mut apply, mut machines) = (vec!["apply-config".to_owned()], String::new());
+    let mut apply = vec!["apply-config".to_owned()];
     for (index, name) in names.iter().enumerate() {
         let (address, file) = (address(index), documents.join(format!("{name}.yaml")));
         apply.extend([
             format!("--node={name}={address}"),
             format!("--file={}", file.display()),
         ]);
-        let role = if index < CONTROL_PLANES {
-            "controlplane"
-        } else {
-            "worker"
-        };
-        machines.push_str(&format!("  {name}: {{role: {role}, address: {address}}}\n"));
     }
     let cluster_file = documents.join("cluster.yaml");
-    qemu_tests::put(&cluster_file, &format!("{CLUSTER_FILE}{machines}"))?;
+    qemu_tests::put(&cluster_file, &cluster_file_text(&names))?;
     let diff = format!("--file={}", cluster_file.display());
     let diff = ["diff", "--exit-code", &diff].map(str::to_owned).to_vec();
 
@@ -129,6 +123,24 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn address(index: usize) -> String {
+    format!("127.1.{}.{}", index / 250, index % 250 + 1)
+}
+
+fn cluster_file_text(names: &[String]) -> String {
+    let mut text = CLUSTER_FILE.to_owned();
+    for (index, name) in names.iter().enumerate() {
+        let address = address(index);
+        let role = if index < CONTROL_PLANES {
+            "controlplane"
+        } else {
+            "worker"
+        };
+        text.push_str(&format!("  {name}: {{role: {role}, address: {address}}}\n"));
+    }
+    text
+}
+
 /// Starts agents with these names at an address of the operator's namespace. Returns the
 /// number of configs that they have received.
 pub(crate) fn start_simulated_agents(
@@ -139,9 +151,9 @@ pub(crate) fn start_simulated_agents(
     let tls = Arc::new(tls_config(documents, names)?);
     let accepted = Arc::<AtomicUsize>::default();
     let (send, started) = std::sync::mpsc::channel();
-    let count = Arc::clone(&accepted);
+    let (count, agents) = (Arc::clone(&accepted), names.len());
     std::thread::spawn(move || {
-        let ended = serve(address, tls, count, &send);
+        let ended = serve(address, agents, tls, count, &send);
         let _ = send.send(ended);
     });
     started.recv().context("the simulated agents stopped")??;
@@ -232,6 +244,7 @@ fn tls_config(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig
 /// Serves all agents on one thread, which leaves a CPU free for machinectl.
 fn serve(
     address: Ipv4Addr,
+    agents: usize,
     tls: Arc<ServerConfig>,
     accepted: Arc<AtomicUsize>,
     started: &std::sync::mpsc::Sender<anyhow::Result<()>>,
@@ -246,7 +259,7 @@ fn serve(
             let (stream, _) = listener.accept().await?;
             let (acceptor, accepted) = (acceptor.clone(), Arc::clone(&accepted));
             tokio::spawn(async move {
-                if let Err(error) = serve_connection(acceptor, stream, accepted).await {
+                if let Err(error) = serve_connection(acceptor, stream, agents, accepted).await {
                     eprintln!("bench: a simulated agent failed: {error:#}");
                 }
             });
@@ -257,6 +270,7 @@ fn serve(
 async fn serve_connection(
     acceptor: TlsAcceptor,
     stream: tokio::net::TcpStream,
+    agents: usize,
     accepted: Arc<AtomicUsize>,
 ) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
@@ -269,7 +283,7 @@ async fn serve_connection(
         .to_owned();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let (accepted, name) = (Arc::clone(&accepted), name.clone());
-        async move { Ok::<_, Infallible>(simulated::respond(request, name, &accepted).await) }
+        async move { Ok::<_, Infallible>(simulated::respond(request, name, agents, &accepted).await) }
     });
     let connection = http2::Builder::new(TokioExecutor::new());
     // It does not matter how the client closes the connection.

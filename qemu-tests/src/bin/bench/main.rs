@@ -59,13 +59,14 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     if settings.wants("upgrade") {
         upgrade::compare(settings, table)?;
     }
-    let parts: [(&str, Part); 9] = [
+    let parts: [(&str, Part); 10] = [
         ("join", join::compare),
         ("learner", learner::measure),
         ("load", traffic::compare),
         ("endpoint", endpoint::compare),
         ("balancer", balancer::compare),
         ("agents", agents::measure),
+        ("terraform", agents::terraform::compare),
         ("look", reconcile::compare),
         ("rollout", rollout::compare),
         ("diagnostics", diagnostics::measure),

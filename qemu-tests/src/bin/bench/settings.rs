@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 15] = [
+const PARTS: [&str; 16] = [
     "ready",
     "boot",
     "encryption",
@@ -17,6 +17,7 @@ const PARTS: [&str; 15] = [
     "endpoint",
     "balancer",
     "agents",
+    "terraform",
     "look",
     "rollout",
     "diagnostics",

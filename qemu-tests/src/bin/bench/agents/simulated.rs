@@ -8,12 +8,11 @@ use machined_proto::v1;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::AGENTS;
-
 /// Responds to one gRPC call as the worker `name`, and counts each received config in `accepted`.
 pub(super) async fn respond(
     request: hyper::Request<Incoming>,
     name: String,
+    agents: usize,
     accepted: &AtomicUsize,
 ) -> hyper::Response<tonic::body::Body> {
     // Decodes the request as `$request`, and responds with a fixed message.
@@ -74,7 +73,7 @@ pub(super) async fn respond(
                 runs_machined: true,
                 ..Default::default()
             };
-            let nodes = (1..=AGENTS).map(node).collect();
+            let nodes = (1..=agents).map(node).collect();
             reply!(v1::ListNodesRequest, v1::ListNodesResponse { nodes })
         }
         _ => Status::not_found(format!("{path} is not simulated")).into_http(),
