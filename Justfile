@@ -10,6 +10,9 @@ bin := justfile_directory() / "target" / profile
 # the dependencies, so Cargo would compile them again.
 without_e2e := "--workspace --filterset 'not (package(qemu-tests) and kind(test))'"
 
+# The settings with which the Terraform provider is released. Linters and tests use them too, and so share Go's build cache.
+go_env := "CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' GOTOOLCHAIN=$(cat image/components/go-version)"
+
 # Programs that `.ci/tool` installs come last, so the host's own take precedence.
 export PATH := env("PATH") + ":" + cache / "tools/bin"
 
@@ -44,12 +47,12 @@ demo-cluster:
 # Everything that needs no VM. Run it before each commit.
 [group('test')]
 check: setup
-    @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces
+    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces
 
 # `check` and the default booted tests. CI runs this.
 [group('test')]
 test: setup
-    @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces test-images booted
+    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces test-images booted
 
 # Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
@@ -61,7 +64,7 @@ e2e *SUITE_AND_TEST: setup
 [group('parts of check')]
 lint:
     @.ci/setup lint
-    .ci/lint_scripts.py
+    {{ go_env }} .ci/lint_scripts.py
     python3 -B -m unittest discover --start-directory .ci/tests
     cargo fmt --all --check
     cargo clippy --workspace --all-targets --quiet -- -D warnings
@@ -77,6 +80,13 @@ unit: nextest
     cargo nextest run {{ without_e2e }}
     # Doc tests run only if there are any, because cargo needs a minute to find none.
     ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --doc --quiet
+
+# Tests the Terraform provider without machines.
+[group('parts of check')]
+provider-tests:
+    @.ci/tool go >/dev/null
+    @.ci/tool tofu >/dev/null || echo "skipping the provider's tests that need OpenTofu" >&2
+    TOFU=$(command -v tofu || true) {{ go_env }} go -C agent/terraform-provider test -count=1 ./...
 
 # Tests the agent's adapters against real programs: systemd, etcd, kube-apiserver and kubectl.
 [group('parts of check')]
@@ -119,7 +129,7 @@ macos: setup
 outdated image=(cache / "current-image"):
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents look rollout diagnostics secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents terraform look rollout diagnostics secrets sizes.
 [group('more checks')]
 bench *parts: release
     .ci/results.py bench {{ quote(parts) }} image/bench.sh target/release/machined target/release/machinectl {{ parts }}
@@ -145,6 +155,13 @@ media: image
 extension recipe kit=(cache / "current-image/kit") folder="target/extensions": setup
     image/extension.sh {{ quote(recipe) }} {{ quote(kit) }} {{ quote(folder) }}
 
+# Builds the Terraform provider as a filesystem mirror in target/provider.
+[group('build')]
+provider: binaries
+    @.ci/tool go >/dev/null
+    rm -rf target/provider
+    agent/terraform-provider/package.sh target/{{ profile }}/machinectl target/provider
+
 # Writes machinectl's man pages to target/man.
 [group('build')]
 man: setup
@@ -162,6 +179,8 @@ docs: setup
 [group('build')]
 regenerate: nextest
     UPDATE=1 cargo nextest run {{ without_e2e }}
+    @.ci/tool go >/dev/null
+    UPDATE_DOCS=1 {{ go_env }} go -C agent/terraform-provider test -count=1 ./internal/provider -run Reference
 
 # Builds and signs all files of a release, in target/dist.
 [group('release')]
@@ -259,6 +278,24 @@ e2e-previous-release: binaries qemu
     image=$(qemu-tests/earlier-image.sh 0.0.1); agent=$(qemu-tests/earlier-agent.sh); \
         PREVIOUS_MACHINECTL="${agent%/*}/machinectl" just run-suite previous-release "" --no-capture "$image" "$PWD/target/releases-current"
 
+# an encrypted mirror from the first release with mirrors: upgrade and rollback | QEMU, the Git history | 1 h
+[private]
+e2e-previous-disks: test-images
+    image=$(EARLIER_COMMIT=b68e271b qemu-tests/earlier-image.sh 0.0.0); just run-suite previous-disks "" --no-capture "$image"
+
+# takes over clusters that kubeadm 1.36 has created, with kills, refusals and an undo | root | 1 h
+[private]
+e2e-takeover filter="":
+    OLDER_KUBERNETES=1.36 OLDER_ETCD=3.6 just run-suite takeover {{ quote(filter) }} --no-capture
+
+# the Terraform provider from its archive: a cluster's life, faults, and a VM with a seed | root, QEMU, OpenTofu or micromamba | 20 min
+[private]
+e2e-terraform $FILTER="": provider secrets-tools
+    @.ci/tool tofu >/dev/null
+    @bash -c '. image/lib.sh; need_packages unzip' terraform
+    @[ "$FILTER" = netns_terraform ] || just image qemu
+    PROVIDER_MIRROR="$PWD/target/provider" just run-suite terraform "$FILTER" --no-capture
+
 # HTTP boot, install and upgrade with Secure Boot | QEMU | 25 min
 [private]
 e2e-secure-boot: binaries qemu nextest
@@ -272,7 +309,7 @@ e2e-extensions filter="": image qemu
     MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/crash
     MACHINED_EXTENSIONS="$PWD/target/test-extensions" just run-suite extensions {{ quote(filter) }}
 
-# ZFS through an upgrade and a rollback, and the drivers of real GPUs, with Secure Boot | root, QEMU | 45 min
+# ZFS through an upgrade and a rollback, and the drivers of real GPUs, with Secure Boot | root, QEMU | 75 min
 [private]
 e2e-extensions-secure $FILTER="": binaries qemu nextest
     .ci/tool virt-firmware >/dev/null
