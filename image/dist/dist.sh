@@ -43,6 +43,8 @@ trap 'rm -rf "$out"' EXIT
 export MACHINED_BINARY=$PWD/target/release/machined MACHINED_VERSION=$version
 # Clusters of the minor before take the release with the minor that they run, and are raised afterwards.
 export OLDER_KUBERNETES=${OLDER_KUBERNETES-1.36}
+# A cluster that is taken over from kubeadm keeps its etcd version until the takeover has finished.
+export OLDER_ETCD=${OLDER_ETCD-3.6}
 image=$(DEBIAN_TODAY=1 image/build.sh)
 image/release.sh "$out/$name.release"
 cp "$(image/media.sh "$image")"/medium.{iso,efi} "$out/"
@@ -55,6 +57,10 @@ for extension in amd-gpu gvisor intel-gpu lvm multipath virtual-gpu; do
     for suffix in extension cdx.json; do mv "$out/$extension.$suffix" "$out/$name-$extension.$suffix"; done
 done
 agent/machinectl/dist/package.sh target/release/machinectl "$out" >/dev/null
+log "building the Terraform provider"
+agent/terraform-provider/package.sh target/release/machinectl "$out/mirror" >/dev/null
+mv "$out"/mirror/*/*/*/terraform-provider-machined_* "$out/"
+rm -r "$out/mirror"
 log "generating the SBOM"
 python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
 cp "$here/VULNERABILITIES.md" "$out/"
@@ -73,7 +79,7 @@ printf '# machined %s\n%s\n' "$version" "${notes:-$(section Unreleased)}" >"$out
     rustc -V
     go version
     dpkg-query -W -f '${Package} ${Version}\n' binutils cpio cryptsetup-bin dosfstools dpkg erofs-utils fdisk gcc gzip kmod libc-bin libc6-dev \
-        mkosi mtools python3-pefile qemu-utils systemd tar xorriso zstd
+        mkosi mtools python3-pefile qemu-utils systemd tar xorriso zlib1g zstd
 } >"$out/BUILDINFO"
 
 cp "$keys"/{root.pem,keys.pem,keys.sig} "$out/"

@@ -1,4 +1,4 @@
-"""sbom IMAGE FOLDER VERSION CACHE: writes a bill of materials of the image and one of machinectl, in CycloneDX, and an archive of all
+"""sbom IMAGE FOLDER VERSION CACHE: writes CycloneDX SBOMs of the image, machinectl and the Terraform provider, and an archive of all
 their licenses. It fails over a program that it cannot account for, and over a part without a license."""
 
 import gzip
@@ -7,11 +7,13 @@ import json
 import sys
 import tarfile
 import tempfile
+import zipfile
 from pathlib import Path
 
 import contents
 import crates
 import cyclonedx
+import golang
 from component import recognize
 
 
@@ -32,17 +34,26 @@ def write_licenses(path, components):
             archive.addfile(entry, io.BytesIO(content))
 
 
+def provider_modules(folder, version, work, cache):
+    with zipfile.ZipFile(folder / f"terraform-provider-machined_{version}_linux_amd64.zip") as archive:
+        program = Path(archive.extract(f"terraform-provider-machined_v{version}", work))
+    program.chmod(0o755)
+    return golang.modules([program], cache)
+
+
 def main(image, folder, version, cache):
     folder = Path(folder).resolve()
     with tempfile.TemporaryDirectory(dir=folder, prefix=".sbom.") as work:
         system = contents.of_image(Path(image).resolve(), Path(work), cache)
         client = crates.linked_into(["machinectl"])
-        recognize(system + client)
-        if silent := [each.purl for each in system + client if not each.expression and not each.licenses]:
+        provider = provider_modules(folder, version, work, cache) + client
+        recognize(system + provider)
+        if silent := [each.purl for each in system + provider if not each.expression and not each.licenses]:
             sys.exit("sbom: cannot determine the license of these components:\n  " + "\n  ".join(sorted(silent)))
         write_bill(folder, "machined", version, system)
         write_bill(folder, "machinedctl", version, client)
-        write_licenses(folder / "licenses.tar.gz", system + client)
+        write_bill(folder, "terraform-provider-machined", version, provider)
+        write_licenses(folder / "licenses.tar.gz", system + provider)
 
 
 main(*sys.argv[1:])

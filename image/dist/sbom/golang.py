@@ -23,7 +23,7 @@ def modules(programs, cache):
         for words in map(str.split, lines):
             if words[:1] == ["=>"]:
                 own.pop()
-            if words[:1] in (["mod"], ["dep"], ["=>"]) and not words[1].startswith("machined.local/"):
+            if words[:1] in (["mod"], ["dep"], ["=>"]) and not words[1].startswith(("machined.local/", "machined/")):
                 own.append((words[1], words[2]))
         linked.update(own)
     places = {(name, version): Path(cache, f"{name}@{version}".replace("/", "+")) for name, version in linked}
