@@ -29,6 +29,7 @@ pub(crate) mod retire;
 pub mod retired_keys;
 pub mod serving;
 mod subnets;
+mod takeover;
 pub mod tokens;
 mod watch_cache;
 

@@ -126,3 +126,67 @@ fn parse_etcd_minor(text: Option<&str>, external_etcd: bool) -> Result<Option<u1
             .ok_or_else(|| ValueError::new("is not an etcd minor version").with_hint(HINT)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::parse_and_validate;
+
+    const DOCUMENT: &str = include_str!("../../tests/documents/accepted/takeover.yaml");
+
+    #[test]
+    fn invalid_takeover_is_rejected_at_the_field_that_causes_it() {
+        let with_etcd = |etcd: &str| format!("  etcd: {etcd}\n  takeover:");
+        let external = with_etcd("{external: {endpoints: ['https://192.0.2.5:2379']}}");
+        let dedicated = with_etcd("{members: [192.0.2.5]}");
+        for (from, to, expected) in [
+            ("old2", "old1", "machines[1].name: is already used"),
+            (
+                "old2",
+                "Old2",
+                "machines[1].name: must not contain upper-case",
+            ),
+            ("2.12", "2.11", "machines[1].address: is already used"),
+            (
+                "192.0.2.12",
+                "127.0.0.1",
+                "machines[1].address: is not an IP",
+            ),
+            (
+                "worker}",
+                "etcd}",
+                "machines[1].role: machines that run only etcd",
+            ),
+            (
+                "controlplane}",
+                "worker}",
+                "machines: must list at least one",
+            ),
+            ("3.6", "3.6.5", "etcdVersion: is not an etcd minor version"),
+            ("    etcdVersion: \"3.6\"\n", "", "etcdVersion: is required"),
+            (
+                "  takeover:",
+                external.as_str(),
+                "etcdVersion: has no effect",
+            ),
+            (
+                "  takeover:",
+                dedicated.as_str(),
+                "members: dedicated etcd machines",
+            ),
+            (
+                "  networkAddon: none\n",
+                "",
+                "networkAddon: the built-in pod network",
+            ),
+            (
+                "  virtualIP: 192.0.2.100\n",
+                "",
+                "virtualIPReleased: is true",
+            ),
+        ] {
+            let text = DOCUMENT.replace(from, to);
+            let problems = parse_and_validate(text.as_bytes()).unwrap_err().to_string();
+            assert!(problems.contains(expected), "{expected}: {problems}");
+        }
+    }
+}

@@ -102,6 +102,17 @@ pub const ROWS: &[Row] = &[
         tests: &[CORPUS],
     },
     Row {
+        settings: &["cluster.takeover"],
+        component: "the agent itself, the old cluster's etcd",
+        immediately: "a control plane whose etcd or Kubernetes minor version differs from the cluster's does not join, and its status reports both versions",
+        after_boot: SAME,
+        when_removed: "refused while an old Node or etcd member exists; otherwise the agents replace kube-proxy and CoreDNS, and etcd keeps its minor version",
+        tests: &[(
+            "agent/plan/src/reconcile/stages/takeover/tests.rs",
+            "machine_joins_only_members_of_its_own_etcd_minor_version",
+        )],
+    },
+    Row {
         settings: &["cluster.etcd.backup"],
         component: "etcd, S3-compatible storage",
         immediately: "that backup or its upload fails; the condition `backup-failed` reports the reason, and the agent retries",

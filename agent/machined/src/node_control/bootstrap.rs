@@ -23,6 +23,14 @@ impl RealNodeControl {
     /// Checks that this machine can bootstrap the cluster: it has no etcd data or membership, and
     /// no other machine has bootstrapped already.
     pub(super) async fn check_bootstrap_allowed(&self) -> anyhow::Result<()> {
+        let entry = self.ledger.active_config();
+        let config = entry.as_ref().map(|entry| &entry.bundle.config);
+        if let Some(takeover) = config.and_then(MachineConfig::takeover) {
+            bail!(
+                "cannot bootstrap while cluster.takeover is set: this machine joins the existing {} cluster automatically; see machinectl status",
+                takeover.from
+            );
+        }
         if let Ok(Some(operation)) = self.ledger.etcd_operation()
             && operation.done
             && operation.verb == EtcdOperationKind::Leave
@@ -42,8 +50,6 @@ impl RealNodeControl {
                 membership.id
             );
         }
-        let entry = self.ledger.active_config();
-        let config = entry.as_ref().map(|entry| &entry.bundle.config);
         if config.is_some_and(MachineConfig::uses_remote_etcd) {
             // The cluster uses an external etcd, so any local etcd data is irrelevant.
             return self.check_no_cluster_exists().await;

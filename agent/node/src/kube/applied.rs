@@ -22,7 +22,7 @@ use super::{ClusterAccess, KubeApi, KubeError, NodeError};
 pub const FIELD_MANAGER: &str = "machined";
 
 /// The annotations that mark an object as managed by a tool that does not use server-side apply.
-const OTHER_MANAGER_ANNOTATIONS: [&str; 2] = [
+pub(super) const OTHER_MANAGER_ANNOTATIONS: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "meta.helm.sh/release-name",
 ];
@@ -234,7 +234,10 @@ impl KubeApi {
     }
 }
 
-fn kube_error(operation: &'static str, object: &Value) -> impl Fn(String) -> NodeError + use<> {
+pub(super) fn kube_error(
+    operation: &'static str,
+    object: &Value,
+) -> impl Fn(String) -> NodeError + use<> {
     let object = format_kind_and_name(object);
     move |why| NodeError::Kube {
         operation,

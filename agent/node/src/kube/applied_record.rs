@@ -67,6 +67,11 @@ impl AppliedObjectsRecord {
         }
     }
 
+    /// Whether no machine has recorded an apply in this cluster.
+    pub fn is_empty(&self) -> bool {
+        self.objects.is_empty() && self.release.is_none()
+    }
+
     pub fn digests_for_object(&self, key: &str) -> Option<&AppliedDigests> {
         self.objects.get(key)
     }

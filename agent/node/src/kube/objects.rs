@@ -152,9 +152,20 @@ const CONTROL_PLANE_LABELS: [&str; 2] = [
 ];
 
 impl NodeObject {
+    /// The prefix of `PRETTY_NAME` in the image's os-release, which kubelet reports as the OS image.
+    pub(crate) const OS_IMAGE_PREFIX: &str = "machined";
+
     /// Returns the Node's `Ready` condition, if it has one yet.
     pub fn ready_condition(&self) -> Option<&ObjectCondition> {
         self.status.conditions.iter().find(|c| c.kind == "Ready")
+    }
+
+    /// Whether the Node's kubelet reports machined as its OS image.
+    pub fn runs_machined(&self) -> bool {
+        self.status
+            .node_info
+            .os_image
+            .starts_with(Self::OS_IMAGE_PREFIX)
     }
 
     fn names_and_addresses(&self) -> NodeAddresses {
@@ -193,6 +204,7 @@ impl NodeObject {
             control_plane: CONTROL_PLANE_LABELS
                 .iter()
                 .any(|label| labels.contains_key(*label)),
+            runs_other_os: !self.status.node_info.os_image.is_empty() && !self.runs_machined(),
             asks_role: requested_role
                 .filter(|value| match value.as_str() {
                     REMOVE_WORKER_ROLE_SENTINEL => labels.contains_key(WORKER_ROLE_LABEL),

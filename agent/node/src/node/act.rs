@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use machine_plan::kube::drain::DrainLimits;
 use machine_plan::reconcile::action::Action;
-use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, STATIC_POD_DIR};
+use machine_plan::render::{BOOTSTRAP_KUBECONFIG_PATH, STATIC_POD_DIR, addon_objects};
 
 use crate::host::image;
 use crate::kube::{
@@ -120,6 +120,7 @@ impl Node {
                 kept,
                 unwanted,
                 left_out,
+                create_only,
                 digest,
             } => {
                 files::truncate_per_boot_note(&per_boot_note_path("applied"))?;
@@ -127,11 +128,18 @@ impl Node {
                 // Record no release during a trial boot: its objects would stay in the cluster
                 // after a rollback.
                 let release = (!trial::trial_in_progress()).then(image::os_version);
-                self.kube
-                    .server_side_apply_objects(&access, objects, kept, release)
+                if *create_only {
+                    Box::pin(self.kube.create_missing_objects(&access, objects)).await?;
+                } else {
+                    let addons = addon_objects(&entry.bundle.config);
+                    Box::pin(
+                        self.kube
+                            .apply_and_finish_takeover(&access, objects, kept, &addons, release),
+                    )
                     .await?;
-                self.kube.delete_managed(&access, unwanted).await?;
-                self.kube.prune_removed_objects(&access, left_out).await?;
+                    self.kube.delete_managed(&access, unwanted).await?;
+                    self.kube.prune_removed_objects(&access, left_out).await?;
+                }
                 files::write_per_boot_note(&per_boot_note_path("applied"), digest)
             }
             Action::MarkNode { name, change } => {

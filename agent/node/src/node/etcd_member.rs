@@ -250,7 +250,15 @@ impl Node {
         config: &MachineConfig,
         own: IpAddr,
     ) -> Option<Vec<IpAddr>> {
-        let configured = config.control_plane_addresses().iter().copied();
+        let old = config
+            .takeover()
+            .into_iter()
+            .flat_map(|takeover| takeover.control_planes());
+        let configured = config
+            .control_plane_addresses()
+            .iter()
+            .copied()
+            .chain(old.map(|machine| machine.address));
         let configured: BTreeSet<_> = configured.filter(|ip| *ip != own).collect();
         let query = tokio::time::timeout(QUICK_QUERY_TIMEOUT, self.etcd.has_quorum(&configured));
         if query.await == Ok(true) {

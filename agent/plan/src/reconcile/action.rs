@@ -110,6 +110,9 @@ pub enum Action {
         /// The objects that only an earlier config of this machine contained.
         #[serde(skip)]
         left_out: Vec<ObjectRemovedFromConfig>,
+        /// Whether to create only the missing objects, and to change and delete none, as in a takeover.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        create_only: bool,
         /// The digest to record once all objects are applied.
         digest: String,
     },

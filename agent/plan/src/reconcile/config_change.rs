@@ -1,5 +1,7 @@
 //! Decides which config changes a running machine refuses, because its data or its cluster would not survive them.
 
+pub mod takeover;
+
 use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, minor_upgrade_problems};
 use machine_pki::CaKind;
 

@@ -40,6 +40,13 @@ pub(super) const UNFORWARDED_TTL: u8 = 255;
 #[must_use]
 pub fn keepalived_files(config: &MachineConfig, facts: &HostFacts) -> Option<Vec<RenderedFile>> {
     let virtual_ip = config.virtual_ip()?;
+    // The old machines do not take part in this VRRP election, so two machines would hold the address.
+    if config
+        .takeover()
+        .is_some_and(|takeover| !takeover.virtual_ip_released)
+    {
+        return None;
+    }
     let interface = facts.interface.as_deref()?;
     let same_family = virtual_ip.address.is_ipv4() == facts.node_ip.is_ipv4();
     (config.role().is_control_plane() && same_family).then(|| {

@@ -351,7 +351,7 @@ fn scheduler(config: &MachineConfig) -> StaticPodSpec {
 /// load balancer's timing is unknown: 15 s allows three checks of 5 s, and is half of the kubelet's
 /// grace period for a static pod.
 fn shutdown_delay(config: &MachineConfig, facts: &HostFacts) -> Option<&'static str> {
-    let alone = config.control_plane_addresses() == [facts.node_ip];
+    let alone = config.control_plane_addresses() == [facts.node_ip] && config.takeover().is_none();
     let external_balancer = config.virtual_ip().is_none()
         && config.control_plane_endpoint().ip() != Some(facts.node_ip)
         && !alone;

@@ -6,6 +6,7 @@ mod applied;
 mod encryption;
 mod serving;
 mod settings;
+mod takeover;
 
 use machine_plan::formats::os_version::OsVersion;
 use std::collections::BTreeMap;

@@ -60,7 +60,7 @@ pub async fn list_node_summaries(client: &KubeClient) -> Result<Vec<NodeSummary>
     let summary = |node: NodeObject| NodeSummary {
         ready: is_ready(&node),
         control_plane: node.to_observed_peer().control_plane,
-        runs_machined: node.status.node_info.os_image.starts_with("machined"),
+        runs_machined: node.runs_machined(),
         reset_operation: node.metadata.annotations.get(RESET_ANNOTATION).cloned(),
         name: node.metadata.name,
     };

@@ -16,10 +16,6 @@ use crate::kube::{
     resolve_collection_path,
 };
 
-/// The prefix of `PRETTY_NAME` in the image's os-release. kubelet reports that name as the node's
-/// OS image.
-const OS_IMAGE_PREFIX: &str = "machined";
-
 /// The number of objects requested per page.
 const PAGE_SIZE: usize = 100;
 
@@ -52,10 +48,6 @@ async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, ListNodesErr
     Ok(nodes.map_err(|error| ListNodesError { error })?.items())
 }
 
-fn runs_machined(node: &NodeObject) -> bool {
-    node.status.node_info.os_image.starts_with(OS_IMAGE_PREFIX)
-}
-
 /// Returns the kubelet minor version of every node, including nodes that are down or do not run
 /// machined.
 pub(crate) async fn list_kubelet_versions(
@@ -64,7 +56,7 @@ pub(crate) async fn list_kubelet_versions(
     let node = |node: &NodeObject| skew::NodeVersionInfo {
         name: node.metadata.name.clone(),
         kubelet: parse_minor_version(&node.status.node_info.kubelet_version),
-        foreign_control_plane: node.to_observed_peer().control_plane && !runs_machined(node),
+        foreign_control_plane: node.to_observed_peer().control_plane && !node.runs_machined(),
     };
     Ok(list_nodes(client).await?.iter().map(node).collect())
 }
@@ -78,7 +70,7 @@ pub async fn list_machines(
     let (managed, others): (Vec<_>, Vec<_>) = list_nodes(client)
         .await?
         .into_iter()
-        .partition(runs_machined);
+        .partition(NodeObject::runs_machined);
     let managed = managed
         .iter()
         .map(NodeObject::to_observed_peer)
@@ -198,6 +190,9 @@ mod tests {
     #[test]
     fn os_name_used_to_recognize_machined_nodes_matches_os_release() {
         let os_release = include_str!("../../../../../image/tree/usr/lib/os-release");
-        assert!(os_release.contains(&format!("\nPRETTY_NAME=\"{}", super::OS_IMAGE_PREFIX)));
+        assert!(os_release.contains(&format!(
+            "\nPRETTY_NAME=\"{}",
+            super::NodeObject::OS_IMAGE_PREFIX
+        )));
     }
 }

@@ -97,6 +97,9 @@ impl fmt::Display for Action {
             ),
             Self::KeepControlPlanes { .. } => write!(f, "store the addresses of {object}"),
             Self::StorePeerAddresses { .. } => write!(f, "store {object} for the firewall"),
+            Self::ApplyObjects {
+                create_only: true, ..
+            } => write!(f, "create {object} if missing"),
             Self::ApplyObjects { .. } => write!(f, "apply {object}"),
             Self::MarkNode { .. } => {
                 write!(f, "update the labels, annotations and taints of {object}")

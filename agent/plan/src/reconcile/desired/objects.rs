@@ -30,7 +30,17 @@ impl DesiredClusterObjects {
         secrets: &ClusterSecrets,
         token_expires: Option<SystemTime>,
     ) -> Self {
-        let (wanted, cluster_owned) = collect_objects(config, secrets, token_expires);
+        let (mut wanted, cluster_owned) = collect_objects(config, secrets, token_expires);
+        if config.takeover().is_some() {
+            // The old machines cannot run the bundled add-ons.
+            let addons = render::addon_objects(config);
+            wanted.retain(|object| !addons.contains(object));
+            wanted.insert(0, render::takeover_marker());
+            return Self {
+                wanted,
+                ..Self::default()
+            };
+        }
         Self {
             unwanted: render::unwanted_addon_objects(config, &wanted),
             wanted,

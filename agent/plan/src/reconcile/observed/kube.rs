@@ -176,6 +176,9 @@ pub struct ObservedPeerNode {
     pub name: String,
     /// Whether the node has the control plane role label, which a kubelet cannot set itself.
     pub control_plane: bool,
+    /// Whether the node reports an operating system other than machined.
+    #[serde(skip)]
+    pub runs_other_os: bool,
     /// The value of the label with which a worker requests a role, if that differs from the node's
     /// current role. The label may also request no role.
     pub asks_role: Option<String>,

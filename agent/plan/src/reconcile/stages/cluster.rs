@@ -51,6 +51,7 @@ pub(super) fn plan_apply_cluster_objects(ctx: &StageContext<'_>) -> Verdict {
             kept: ctx.desired.objects.cluster_owned.clone(),
             unwanted: ctx.desired.objects.unwanted.clone(),
             left_out: ctx.desired.objects.dropped.clone(),
+            create_only: ctx.desired.config.takeover().is_some(),
             digest,
         });
     }

@@ -20,7 +20,7 @@ use super::etcd_start::{
     RESTART_DELAYED_PREFIX, is_etcd_started, plan_etcd_start, plan_etcd_stop,
     plan_start_with_existing_data, restart_blocked_verdict, running_etcd_config_if_up_to_date,
 };
-use super::{etcd_dedicated, etcd_operation, leadership, maintenance_lock};
+use super::{etcd_dedicated, etcd_operation, leadership, maintenance_lock, takeover};
 use crate::etcd::maintenance_lock::LockPurpose;
 use crate::etcd::membership::{
     EtcdMember, EtcdMembershipRecord, reason_not_to_add_voter, reason_not_to_remove_member,
@@ -177,7 +177,9 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
             format!("cannot join etcd until more members respond: {why}"),
             "start the unreachable etcd members, or remove those that are permanently gone: machinectl etcd remove-member NAME",
         ),
-        None => add_as_learner(ctx),
+        None => takeover::check_api_server_may_join(ctx)
+            .or_else(|| takeover::check_etcd_versions(ctx, members))
+            .unwrap_or_else(|| add_as_learner(ctx)),
     }
 }
 
@@ -374,7 +376,7 @@ fn plan_existing_member(
     match (stored, members, local) {
         (Some(stored), ..) if stored.voter => Verdict::Settled,
         (None, ..) => Verdict::Settled,
-        (Some(_), Some(members), Some(local)) => promote_if_caught_up(members, local)
+        (Some(_), Some(members), Some(local)) => promote_if_caught_up(ctx, members, local)
             .unwrap_or_else(|| {
                 Verdict::waiting(
                     "this machine's etcd learner is catching up with the other members",
@@ -487,7 +489,7 @@ pub(super) fn plan_alarms_learners_and_leader(ctx: &StageContext<'_>) -> Verdict
     let learners = members.iter().filter(|m| m.learner && !is_local(m));
     match learners.into_iter().next() {
         None => leadership::plan_etcd_leader_transfer(ctx, members),
-        Some(learner) => promote_if_caught_up(members, learner).unwrap_or_else(|| {
+        Some(learner) => promote_if_caught_up(ctx, members, learner).unwrap_or_else(|| {
             Verdict::waiting(format!(
                 "etcd member {} is a learner and is still catching up",
                 learner.display_name()

@@ -97,7 +97,7 @@ pub(super) fn plan_address_change(
     }
     if local.learner {
         // etcd up to 3.6.11 treats a learner as a voter after its peer URL is updated.
-        let promoted = || promote_if_caught_up(members, local);
+        let promoted = || promote_if_caught_up(ctx, members, local);
         let wait_verdict = || {
             Verdict::waiting(
                 "waiting for this machine's etcd learner to be promoted before its address is updated",

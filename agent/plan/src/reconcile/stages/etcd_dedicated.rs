@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use super::context::StageContext;
+use super::takeover;
 use crate::formats::stable_text::WAITING_FOR_BOOTSTRAP;
 use crate::health::probe::Probe;
 use crate::reconcile::verdict::Verdict;
@@ -46,6 +47,9 @@ pub(super) fn plan_external_etcd(ctx: &StageContext<'_>) -> Verdict {
 /// Returns the verdict for a control plane that finds no cluster. The cluster may need a bootstrap,
 /// the other machines may be off, or the endpoint may be wrong.
 pub(super) fn no_cluster_found_verdict(ctx: &StageContext<'_>) -> Verdict {
+    if let Some(waiting) = takeover::old_cluster_not_found(ctx) {
+        return waiting;
+    }
     Verdict::needs_bootstrap(
         format!(
             "no cluster is responding at the endpoint {}: {WAITING_FOR_BOOTSTRAP}, or for a control plane to respond there",

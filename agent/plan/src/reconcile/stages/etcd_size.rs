@@ -107,10 +107,12 @@ fn defragment_local_member(
     let recently_defragmented = ctx.observed.etcd.defragmented.contains(&local.id);
     let all_healthy = members.iter().all(|m| m.is_responding() && !m.learner);
     let others = || members.iter().filter(|m| m.id != local.id);
+    // The old members of a takeover never defragment themselves, so the leader cannot wait for them.
+    let goes_last = local.leader && ctx.desired.config.takeover().is_none();
     if !worth_defragmenting(local)
         || recently_defragmented
         || !all_healthy
-        || (local.leader && others().any(worth_defragmenting))
+        || (goes_last && others().any(worth_defragmenting))
     {
         return Verdict::Settled;
     }

@@ -29,6 +29,7 @@ mod routes;
 mod serving;
 mod settings;
 mod static_pods;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod units;

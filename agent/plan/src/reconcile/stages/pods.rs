@@ -3,7 +3,7 @@
 //! before a reboot or shutdown.
 
 use super::context::{StageContext, plan_changed_file_writes};
-use super::{bootstrap_subnets, maintenance_lock};
+use super::{bootstrap_subnets, maintenance_lock, takeover};
 use crate::etcd::maintenance_lock::LockPurpose;
 use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
@@ -27,6 +27,12 @@ pub(super) fn plan_api_server_manifest(ctx: &StageContext<'_>) -> Verdict {
         let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_)))
     });
+    if !exists
+        && !writes.is_empty()
+        && let Some(blocked) = takeover::check_api_server_may_join(ctx)
+    {
+        return blocked;
+    }
     if let (Some(cluster), Some(own), false) = (
         observed.kube.cluster_minor,
         ctx.desired

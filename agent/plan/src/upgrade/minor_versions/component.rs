@@ -142,6 +142,9 @@ impl MinorUpgrade {
     /// now, or `None` if it can.
     pub fn refusal(self, config: &MachineConfig, bundled: &BundledMinorVersions) -> Option<String> {
         let current = self.part.desired_minor(config)?;
+        if let Some(refusal) = self.takeover_refusal(config) {
+            return Some(refusal);
+        }
         let api_server = VersionedComponent::ApiServer
             .desired_minor(config)
             .filter(|own| *own < self.minor);
@@ -170,6 +173,13 @@ impl MinorUpgrade {
             }
             _ => None,
         }
+    }
+
+    /// Refuses the upgrade during a takeover, because the old machines would not be upgraded too.
+    pub fn takeover_refusal(self, config: &MachineConfig) -> Option<String> {
+        config.takeover().map(|_| {
+            format!("cannot upgrade to {self} during a takeover: retire the old machines and remove cluster.takeover first")
+        })
     }
 }
 

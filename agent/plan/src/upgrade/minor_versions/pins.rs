@@ -10,8 +10,8 @@ use crate::etcd::snapshot::SnapshotMinorVersions;
 use crate::formats::os_version::OsVersion;
 
 /// The Kubernetes and etcd minor versions that a machine has stored. With none stored, the machine
-/// runs the Kubernetes version in its config and the image's newest etcd. Unknown fields are
-/// ignored, so that other releases can read the record.
+/// runs the Kubernetes version in its config and the image's newest etcd, or the old cluster's etcd
+/// in a takeover. Unknown fields are ignored, so that other releases can read the record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PinnedVersions {
@@ -116,6 +116,7 @@ impl PinnedVersions {
             newest: image.kubernetes,
             etcd: self
                 .etcd
+                .or_else(|| config.takeover()?.etcd_minor)
                 .map_or(image.etcd, |minor| image.oldest_etcd_at_least(minor)),
             newest_etcd: image.etcd,
         };

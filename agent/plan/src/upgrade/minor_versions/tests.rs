@@ -364,3 +364,31 @@ fn each_upgrade_step_changes_only_its_own_static_pod_manifests() {
         assert_eq!(names.join(" "), expected, "{part:?} {minor}");
     }
 }
+
+#[test]
+fn takeover_runs_the_old_etcd_minor_version_until_an_upgrade_after_the_finish() {
+    let text = include_str!("../../../../config/tests/documents/accepted/takeover.yaml").replacen(
+        "role: worker",
+        "role: controlplane",
+        1,
+    );
+    let during = machine_config::parse_and_validate(text.as_bytes())
+        .unwrap()
+        .config;
+    let image = image_with_all_versions();
+    let during = PinnedVersions::default().resolve_versions(during, &image);
+    let pins = PinnedVersions::default().pin_running_versions(&during, true, true);
+    let after = pins.resolve_versions(config("controlplane", "v1.36", "embedded"), &image);
+    let part = VersionedComponent::Etcd;
+    assert_eq!(part.desired_minor(&during), Some(6));
+    assert_eq!(part.desired_minor(&after), Some(6));
+
+    let (upgrade, bundled) = (MinorUpgrade { part, minor: 7 }, image.bundled_minors());
+    assert!(
+        upgrade
+            .refusal(&during, &bundled)
+            .unwrap()
+            .contains("during a takeover")
+    );
+    assert_eq!(upgrade.refusal(&after, &bundled), None);
+}
