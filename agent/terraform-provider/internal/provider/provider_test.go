@@ -1,0 +1,52 @@
+package provider
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/terraform-plugin-framework/attr"
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+	"github.com/hashicorp/terraform-plugin-framework/types"
+)
+
+func TestInvalidSecretsSettingsAreRefusedWithoutQuotingThem(t *testing.T) {
+	key := types.StringValue("LEAK")
+	for _, config := range []providerModel{{}, {Secrets: key, SecretsFile: types.StringValue(".")}, {SecretsFile: key}, {Secrets: key, IdentityFile: key}} {
+		if _, err := config.client(); err == nil || strings.Contains(err.Error(), "LEAK") {
+			t.Errorf("%v: %v", config, err)
+		}
+	}
+}
+
+func TestDurationsMustBePositiveAndHaveAUnit(t *testing.T) {
+	for text, want := range map[string]time.Duration{"7d": 168 * time.Hour, "1h30m": 90 * time.Minute, "": 0, "5": 0, "0d": 0, "-1h": 0, "999999d": 0} {
+		if got, isValid := parseDuration(text); isValid != (want != 0) || (isValid && got != want) {
+			t.Errorf("%q: %v, %v", text, got, isValid)
+		}
+	}
+}
+
+func TestSeedDoesNotOverwriteAnotherFile(t *testing.T) {
+	if checkOverwrite("seed.go") == nil {
+		t.Error("a source file may be overwritten")
+	}
+}
+
+func TestRenameAndUnknownMapOfIDsAreRefused(t *testing.T) {
+	const machines = "\nmachines: {c1: {role: controlplane}}"
+	state := clusterModel{
+		ID:          types.StringValue("a"),
+		Definition:  types.StringValue("name: a" + machines),
+		InstanceIDs: types.MapValueMust(types.StringType, map[string]attr.Value{"c1": types.StringValue("1")}),
+	}
+	for want, plan := range map[string]clusterModel{
+		"Cannot rename a cluster": {Definition: types.StringValue("name: b" + machines)},
+		unsafeReplacement:         {Definition: types.StringUnknown(), InstanceIDs: types.MapUnknown(types.StringType)},
+	} {
+		var diags diag.Diagnostics
+		if checkedTransition(state, plan, &diags); len(diags) != 1 || diags[0].Summary() != want {
+			t.Errorf("expected %q, got %v", want, diags)
+		}
+	}
+}

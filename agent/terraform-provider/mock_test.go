@@ -1,0 +1,93 @@
+package main
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"time"
+
+	"machined/terraform-provider/internal/cluster"
+	"machined/terraform-provider/internal/machinectl"
+)
+
+const (
+	mockSecrets  = "ca-key-that-must-not-leak"
+	mockAdminKey = "admin-key-that-must-not-leak"
+)
+
+// mockMachinectl answers like machinectl, and appends each apply to the file "applies". The MOCK_
+// environment variables select failures.
+func mockMachinectl(args []string) int {
+	flags := map[string]string{}
+	for _, arg := range args {
+		name, value, _ := strings.Cut(arg, "=")
+		flags[name] = value
+	}
+	if secrets := must(io.ReadAll(os.Stdin)); string(secrets) != mockSecrets || os.Getenv("MOCK_INVALID") != "" {
+		fmt.Print(`{"error": {"code": 3, "message": "invalid-input", "next": null}}`)
+		return 3
+	}
+	switch {
+	case args[0] == "kubeconfig":
+		fmt.Printf("clusters: [{cluster: {server: 'https://api.example', certificate-authority-data: Y2E=}}]\n"+
+			"users: [{user: {client-certificate-data: Y2E=, client-key-data: %s}}]", base64.StdEncoding.EncodeToString([]byte(mockAdminKey)))
+	case args[1] == "enrolment":
+		key, template := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), &x509.Certificate{NotAfter: time.Now()}
+		check(pem.Encode(os.Stdout, &pem.Block{Type: "CERTIFICATE", Bytes: must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))}))
+	case args[1] == "seed":
+		check(os.WriteFile(flags["--output"], append(make([]byte, 32808), "CIDATA"+rand.Text()...), 0o600))
+	default:
+		return mockDiffOrApply(args, must(cluster.Parse(string(must(os.ReadFile(flags["--file"]))))))
+	}
+	return 0
+}
+
+func mockDiffOrApply(args []string, definition cluster.Definition) (code int) {
+	report := machinectl.Report{Cluster: definition.Name}
+	call := slices.DeleteFunc(slices.Clone(args), func(arg string) bool {
+		return arg != "apply" && arg != "--bootstrap" && !strings.HasPrefix(arg, "--replace")
+	})
+	for name, entry := range definition.Machines {
+		machine := machinectl.Machine{Name: name, Status: "configured"}
+		if entry.State != "" {
+			call = append(call, name+":"+entry.State)
+		}
+		if strings.Contains(os.Getenv("MOCK_OFF"), name) && entry.State != "gone" {
+			machine.Status, machine.Error = "unreachable", "connection refused"
+			report.Skipped, code = append(report.Skipped, name), 4
+		}
+		if os.Getenv("MOCK_DRIFT") == name {
+			machine.Changes = []machinectl.Change{{Path: "machine.x", Old: []byte("1"), New: []byte("2")}}
+			machine.NeedsReboot, report.Differs = []string{"machine.x"}, true
+		}
+		report.Machines = append(report.Machines, machine)
+	}
+	if kind := os.Getenv("MOCK_BLOCKER"); kind != "" {
+		report.Blockers, report.Differs = []machinectl.Blocker{{Kind: kind}}, true
+	}
+	if args[0] == "apply" {
+		interrupts := make(chan os.Signal, 1)
+		signal.Notify(interrupts, os.Interrupt)
+		fmt.Fprintln(os.Stderr, "progress-line")
+		log := must(os.OpenFile("applies", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
+		fmt.Fprintln(log, strings.Join(call, " "))
+		if os.Getenv("MOCK_HANG") != "" {
+			fmt.Fprintln(log, <-interrupts)
+			return 130
+		}
+		if report.Blockers != nil {
+			report.Error, code = &machinectl.Failure{Code: 3, Message: "nothing was changed"}, 3
+		}
+	}
+	check(json.NewEncoder(os.Stdout).Encode(report))
+	return code
+}
