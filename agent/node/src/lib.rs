@@ -25,6 +25,7 @@ pub mod paths;
 pub mod pki;
 mod probe;
 pub mod provision;
+pub mod retirement;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

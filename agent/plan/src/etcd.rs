@@ -6,4 +6,5 @@ pub mod maintenance_lock;
 pub mod membership;
 pub mod operation;
 pub mod recovery;
+pub mod retirement;
 pub mod snapshot;

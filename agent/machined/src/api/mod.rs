@@ -30,6 +30,7 @@ mod raid;
 mod revocation;
 mod rollout;
 mod server;
+mod takeover;
 pub mod tls;
 mod tokens;
 mod validity;

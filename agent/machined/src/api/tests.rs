@@ -8,6 +8,7 @@ mod minors;
 mod power;
 mod raid;
 mod revocation;
+mod takeover;
 mod upgrade;
 
 use std::time::{Duration, SystemTime};

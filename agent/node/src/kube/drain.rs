@@ -1,5 +1,6 @@
 //! Drains this machine's node through the Kubernetes API. The rules are in `machine_plan::kube::drain`.
 
+pub(crate) mod old_node;
 mod pods;
 mod volumes;
 

@@ -73,6 +73,10 @@ fn every_api_method_requires_the_expected_role() {
             ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
             ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,
             ("machine.v1.GateService", "CheckGates") => ADMIN,
+            (
+                "machine.v1.TakeoverService",
+                "InspectOldMachine" | "DrainOldNode" | "RetireOldMember" | "DeleteOldNode",
+            ) => ADMIN,
             ("machine.v1.RaidService", "GetRaidStatus") => READER,
             ("machine.v1.RaidService", "ReplaceRaidDisk") => ADMIN,
             ("machine.v1.RaidScrubService", "GetRaidScrub") => READER,

@@ -12,6 +12,7 @@ use machined_proto::v1::machine_service_server::MachineServiceServer;
 use machined_proto::v1::raid_scrub_service_server::RaidScrubServiceServer;
 use machined_proto::v1::raid_service_server::RaidServiceServer;
 use machined_proto::v1::rollout_service_server::RolloutServiceServer;
+use machined_proto::v1::takeover_service_server::TakeoverServiceServer;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -27,6 +28,7 @@ use crate::api::key_rotation::KeyRotationApi;
 use crate::api::limited::MessageSizeLimitRouter;
 use crate::api::raid::RaidApi;
 use crate::api::rollout::RolloutApi;
+use crate::api::takeover::TakeoverApi;
 use crate::api::{ApiContext, metrics};
 
 /// The maximum number of concurrent streams across all connections; each log stream is a process.
@@ -45,8 +47,8 @@ const SIGNING_RATE: RateLimit = RateLimit {
     refill_interval: Duration::from_secs(600),
 };
 
-/// Builds the routes of a configured machine: the machine, host, disk health, rollout, gate, RAID, key rotation and
-/// extension services, metrics, health and reflection.
+/// Builds the routes of a configured machine: the machine, host, disk health, rollout, gate, RAID, key rotation,
+/// extension and takeover services, metrics, health and reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board), Arc::clone(&parts.ledger));
@@ -82,6 +84,11 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         large: extensions.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
         needs_large_limit: is_admin_call,
     };
+    let takeover = TakeoverServiceServer::new(TakeoverApi {
+        context: parts.clone(),
+        stop: stop.clone(),
+    })
+    .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let machine = MachineHandler {
         parts,
         streams: stream_slots(),
@@ -116,6 +123,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .add_service(scrub)
         .add_service(keys)
         .add_service(extensions)
+        .add_service(takeover)
         .add_service(health_service);
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(machined_proto::DESCRIPTORS)
@@ -129,6 +137,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .with_service_name("machine.v1.RaidScrubService")
         .with_service_name("machine.v1.KeyRotationService")
         .with_service_name("machine.v1.ExtensionService")
+        .with_service_name("machine.v1.TakeoverService")
         .with_service_name("grpc.health.v1.Health")
         .build_v1();
     match reflection {
