@@ -26,12 +26,13 @@ mod reset;
 mod rollout;
 mod rotate;
 mod support;
+mod takeover;
 mod token;
 mod upgrade;
 
 pub use apply::{
     ApplyClusterArgs, ClusterFileArgs, ClusterPlanArgs, DiffClusterArgs, GenClusterArgs,
-    GenSeedArgs,
+    GenSeedArgs, OptionalClusterFileArgs,
 };
 pub use apply_config::{ApplyArgs, ApplyModeArg};
 pub use cluster::{CreateClusterArgs, LocalClusterCommand, StartClusterArgs, VmHardware};
@@ -58,6 +59,7 @@ pub use rotate::{
     RotateStartArgs, RotationFileArgs, RotationStopArg,
 };
 pub use support::SupportBundleArgs;
+pub use takeover::{RetireArgs, RetireConfirmations, TakeoverCommand};
 pub use token::{BootstrapTokenUsage, CreateTokenArgs, TokenCommand};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
 
@@ -185,6 +187,9 @@ pub enum Command {
     /// Convert a kubeadm or Talos config into a machine config.
     #[command(subcommand)]
     Import(ImportCommand),
+    /// Retire the old machines of a kubeadm or Talos cluster that is being taken over.
+    #[command(subcommand)]
+    Takeover(TakeoverCommand),
     /// Rotate a cluster's CAs and keys.
     #[command(subcommand)]
     Rotate(RotateCommand),
@@ -462,6 +467,9 @@ pub enum ServicesCommand {
 /// Arguments of `machinectl kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
+    /// The cluster file to use instead of a context.
+    #[command(flatten)]
+    pub source: OptionalClusterFileArgs,
     /// Kubeconfig file to merge into. Use `-` for stdout. Defaults to $KUBECONFIG, or else ~/.kube/config.
     #[arg(short = 'o', long = "kubeconfig", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,

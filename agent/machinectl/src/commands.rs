@@ -33,6 +33,7 @@ mod rotate;
 mod services;
 mod status;
 mod support;
+mod takeover;
 mod token;
 mod upgrade;
 mod validate;
@@ -56,6 +57,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Apply(args) => Box::pin(apply::apply(common, args)).await,
         Command::Gen(command) => generate::run(common, command),
         Command::Import(command) => import::run(command),
+        Command::Takeover(command) => Box::pin(takeover::run(common, command)).await,
         Command::Images { documents, output } => {
             images::print_required_container_images(&documents, output)
         }
