@@ -65,7 +65,7 @@ func TestMachineIsRemovedBeforeItsVMEvenAfterAFailedUpdate(t *testing.T) {
 	w := newWorkspace(t)
 	w.run(apply, 0)
 	w.set("TF_VAR_names=cp1,cp2,cp3", "MOCK_OFF=w1")
-	w.run(apply, 1, "Error: Cannot remove an unreachable machine")
+	w.run(apply, 1, "will be removed: w1", "Error: Cannot remove an unreachable machine")
 	w.set("MOCK_OFF=")
 	w.run(apply, 0, "machined_cluster.this: Modifications complete", `vm["w1"]: Destroying`)
 	if w.read("seeds/w1.iso") != "" {

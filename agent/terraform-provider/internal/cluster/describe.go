@@ -37,8 +37,11 @@ func DescribeProblems(report *machinectl.Report) string {
 		}
 	}
 	for _, blocker := range report.Blockers {
-		subject := strings.TrimSpace("[" + blocker.Kind + "] " + blocker.Machine)
-		blockers = append(blockers, subject+": "+blocker.Message, "  next: "+nextStep(blocker))
+		message := blocker.Message
+		if !strings.HasPrefix(message, blocker.Machine) {
+			message = blocker.Machine + ": " + message
+		}
+		blockers = append(blockers, "["+blocker.Kind+"] "+message, "  next: "+nextStep(blocker))
 	}
 	return section("Not checked", unreachable) + section("Blockers", blockers) +
 		section("In the cluster but not in the definition", report.Unlisted) + section("Warnings", report.Warnings)
@@ -47,6 +50,8 @@ func DescribeProblems(report *machinectl.Report) string {
 // nextStep replaces the hints that name a machinectl flag which the provider controls.
 func nextStep(blocker machinectl.Blocker) string {
 	switch blocker.Kind {
+	case "unreachable":
+		return "start the machine; if it no longer exists, replace its VM, or delete its entry and set allow_gone"
 	case "name-taken":
 		return "if you have replaced or reset the machine, change its entry in instance_ids; otherwise find out who has its address"
 	case "needs-bootstrap":

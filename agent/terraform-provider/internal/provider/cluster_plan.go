@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -50,6 +51,10 @@ func (r *clusterResource) ModifyPlan(ctx context.Context, req resource.ModifyPla
 	transition := checkedTransition(state, plan, diags)
 	if diags.HasError() {
 		return
+	}
+	if names := slices.Sorted(maps.Keys(transition.Dropped)); len(names) > 0 {
+		diags.AddWarning("Machines will be removed: "+strings.Join(names, ", "),
+			"The definition no longer lists these machines. Those that respond during the apply are drained and reset, which erases their state and etcd partitions.")
 	}
 	if len(transition.Replaced) > 0 {
 		diags.AddWarning("Machines will be replaced: "+strings.Join(transition.Replaced, ", "),
