@@ -4,6 +4,7 @@
 mod comparison;
 mod key_removal;
 mod release_keys;
+mod takeover;
 
 use machine_plan::reconcile::config_change::{
     check_disk_layout, check_encryption_and_signing_keys, check_kubernetes_version,
@@ -28,6 +29,7 @@ use tonic::Status;
 use super::{NodeControl, convert, document};
 use key_removal::check_encryption_key_removal;
 use release_keys::check_release_key_removal;
+use takeover::check_takeover_change;
 
 /// The default and the maximum timeout of a config applied in `try` mode, in seconds.
 const TRY_TIMEOUT_SECONDS: (u32, u32) = (300, 86_400);
@@ -65,6 +67,8 @@ pub(super) async fn validate_and_store_config(
     }
     check_encryption_key_removal(old, &bundle, control).await?;
     check_release_key_removal(ledger, &bundle.config, control, extensions)?;
+    let is_try = matches!(mode, ActivationMode::Try { .. });
+    check_takeover_change(ledger, &bundle.config, is_try, control).await?;
     let reachable_peers = match mode {
         ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {
             peers_for_network_trial(ledger, &bundle, control).await
@@ -358,6 +362,7 @@ pub(super) async fn check_config_rollback_and_probe_peers(
     let now = current.as_ref().map(|current| &current.bundle);
     check_encryption_key_removal(now, &old.bundle, control).await?;
     check_release_key_removal(ledger, &old.bundle.config, control, extensions)?;
+    check_takeover_change(ledger, &old.bundle.config, false, control).await?;
     Ok(peers_for_network_trial(ledger, &old.bundle, control).await)
 }
 

@@ -75,6 +75,10 @@ impl MachineHandler {
         else {
             return Ok(response);
         };
+        if let Some(refusal) = upgrade.takeover_refusal(config) {
+            response.refused.push(refusal);
+            return Ok(response);
+        }
         if mode != v1::RaiseMode::Ask {
             response.refused.extend(
                 upgrade.refusal(
