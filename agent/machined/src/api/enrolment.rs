@@ -18,6 +18,8 @@ use machine_config::ConfigBundle;
 use machine_node::ledger::{ConfigSubmission, Ledger};
 use machine_node::provision::install::Installer;
 use machine_node::provision::sources::DiscoveredConfig;
+use machine_plan::reconcile::config_change::takeover::check_etcd_version_is_available;
+use machine_plan::upgrade::minor_versions::PinnedVersions;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use tokio::net::TcpListener;
@@ -363,12 +365,13 @@ pub async fn validate_discovered_config(
 async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle), Status> {
     let (text, bundle) = document::parse_config(document).await?;
     document::check_config_gives_api_certificate(&bundle, SystemTime::now())?;
-    document::reject_unsupported_kubernetes(
-        machine_node::host::image::running_image_versions().and_then(|image| {
-            machine_plan::upgrade::minor_versions::PinnedVersions::default()
-                .kubernetes_version_mismatch(&bundle.config, &image)
-        }),
-    )?;
+    if let Some(image) = machine_node::host::image::running_image_versions() {
+        document::reject_unsupported_kubernetes(
+            PinnedVersions::default().kubernetes_version_mismatch(&bundle.config, &image),
+        )?;
+        check_etcd_version_is_available(&bundle.config, &image)
+            .map_err(convert::config_conflict_status)?;
+    }
     Ok((text, bundle))
 }
 

@@ -5,6 +5,7 @@ use machine_config::{MachineConfig, Takeover};
 use super::{ConfigConflict, conflict};
 use crate::etcd::membership::EtcdMember;
 use crate::render;
+use crate::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
 
 const FIELD: &str = "cluster.takeover";
 
@@ -17,6 +18,29 @@ pub struct ClusterMachines {
     pub old_nodes: Vec<String>,
     /// Empty with an external etcd.
     pub members: Vec<EtcdMember>,
+}
+
+/// Refuses a first config with which a machine with this image would not run the old etcd version.
+pub fn check_etcd_version_is_available(
+    config: &MachineConfig,
+    image: &OsImageVersions,
+) -> Result<(), ConfigConflict> {
+    let wanted = config.takeover().and_then(|takeover| takeover.etcd_minor);
+    let Some(wanted) = wanted.filter(|_| config.has_etcd_member()) else {
+        return Ok(());
+    };
+    let resolved = PinnedVersions::default().resolve_versions(config.clone(), image);
+    let (_, own) = render::etcd_version(&resolved);
+    if own == wanted {
+        return Ok(());
+    }
+    Err(conflict(
+        "cluster.takeover.etcdVersion",
+        format!("the takeover needs etcd 3.{wanted}, but this machine would run etcd 3.{own}"),
+        &format!(
+            "use an OS image that bundles etcd 3.{wanted} and set cluster.image to embedded, or upgrade the old cluster's etcd first"
+        ),
+    ))
 }
 
 /// Refuses to add the section on a machine whose cluster has none of the old machines. The machine
@@ -149,6 +173,16 @@ mod tests {
         assert_eq!(check_section_removed(takeover, &cluster, false), Ok(()));
         assert!(check_section_removed(takeover, &cluster, true).is_err());
         assert!(check_section_added(takeover, &cluster).is_err());
+    }
+
+    #[test]
+    fn image_without_the_old_etcd_version_is_refused() {
+        for (etcd, is_accepted) in [("v3.7.4", false), ("v3.7.4 v3.6.18", true)] {
+            let text = format!("MACHINED_KUBERNETES=v1.36.8\nMACHINED_ETCD=\"{etcd}\"\n");
+            let image = OsImageVersions::from_os_release(&text).unwrap();
+            let result = check_etcd_version_is_available(&config_with("", ""), &image);
+            assert_eq!(result.is_ok(), is_accepted, "{etcd}");
+        }
     }
 
     #[test]
