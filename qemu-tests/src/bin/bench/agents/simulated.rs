@@ -61,6 +61,11 @@ pub(super) async fn respond(
             reply!(v1::PrepareUpgradeRequest, response)
         }
         "GetMinors" => reply!(v1::GetMinorsRequest, v1::GetMinorsResponse::default()),
+        "GetConfig" => reply!(v1::GetConfigRequest, v1::GetConfigResponse::default()),
+        "GetKeyRotation" => reply!(
+            v1::GetKeyRotationRequest,
+            v1::GetKeyRotationResponse::default()
+        ),
         "ListGenerations" => reply!(
             v1::ListGenerationsRequest,
             v1::ListGenerationsResponse::default()

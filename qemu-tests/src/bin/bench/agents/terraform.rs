@@ -19,7 +19,8 @@ const MODULE: &str = r#"provider "machined" {
 }
 
 resource "machined_cluster" "this" {
-  definition = file("cluster.yaml")
+  definition        = file("cluster.yaml")
+  wait_for_machines = "1s"
 }
 "#;
 
