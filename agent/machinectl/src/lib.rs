@@ -27,6 +27,7 @@ pub mod fleet;
 pub mod identity;
 pub mod key_redaction;
 pub mod kubeconfig;
+pub mod live;
 pub mod name;
 pub mod output;
 pub mod secrets_file;

@@ -1,0 +1,21 @@
+//! Clients that connect directly to a cluster's API servers and etcd members. A takeover needs
+//! them, because the old machines have no machine API.
+
+mod connection;
+mod discovery;
+mod etcd;
+mod kube;
+mod kubeconfig;
+mod local_data;
+pub mod objects;
+
+pub use connection::{host_of, https_url};
+pub use discovery::{connect_kube, control_plane_urls};
+pub use etcd::{EtcdClient, EtcdMember, EtcdStatus};
+pub use kube::KubeClient;
+pub use local_data::{LocalData, local_data};
+pub use objects::is_machined_node;
+
+/// Marks the Node of a new control plane whose API server has exchanged Secrets and tokens with
+/// the old API servers.
+pub const VERIFIED_ANNOTATION: &str = "machined/takeover-verified";

@@ -1,0 +1,232 @@
+//! A read-only etcd client. Only the agent changes etcd's membership. The messages declare the
+//! fields of etcd's `rpc.proto` that are used.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use http::uri::PathAndQuery;
+use machine_config::ClusterSecrets;
+use machine_pki::{CaKind, IssuedCertificate};
+use machine_plan::etcd::snapshot::SnapshotChecksumVerifier;
+use prost::Message;
+use rustls::ClientConfig;
+use tonic::client::Grpc;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
+
+use super::connection::{
+    REQUEST_TIMEOUT, Server, issue_client_certificate, tls_config, transport_failure, within,
+};
+use crate::failure::Failure;
+use crate::files::AtomicFile;
+
+/// The credentials for an etcd cluster. Each call names the member's client URL.
+#[derive(Clone)]
+pub struct EtcdClient {
+    tls: Arc<ClientConfig>,
+}
+
+impl std::fmt::Debug for EtcdClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("EtcdClient")
+    }
+}
+
+impl EtcdClient {
+    /// Uses the credentials for an external etcd if there are any, or else the etcd CA.
+    pub fn from_secrets(secrets: &ClusterSecrets) -> Result<Self, Failure> {
+        let (ca, client) = match &secrets.external_etcd {
+            Some(external) => (
+                external.ca.clone(),
+                IssuedCertificate {
+                    certificate_pem: external.certificate.clone(),
+                    key: external.key.clone(),
+                },
+            ),
+            None => issue_client_certificate(secrets, CaKind::Etcd, None)?,
+        };
+        Ok(Self {
+            tls: tls_config(&ca, Some(&client), "h2")?,
+        })
+    }
+
+    /// Lists the members. The call fails if the cluster has no quorum.
+    pub async fn members(&self, url: &str) -> Result<Vec<EtcdMember>, Failure> {
+        let request = MemberListRequest { linearizable: true };
+        let response: MemberListResponse = self
+            .call(url, "/etcdserverpb.Cluster/MemberList", request)
+            .await?;
+        Ok(response.members)
+    }
+
+    pub async fn status(&self, url: &str) -> Result<EtcdStatus, Failure> {
+        self.call(url, "/etcdserverpb.Maintenance/Status", ()).await
+    }
+
+    /// Describes the cluster's active alarms.
+    pub async fn alarms(&self, url: &str) -> Result<Vec<String>, Failure> {
+        let response: AlarmResponse = self
+            .call(url, "/etcdserverpb.Maintenance/Alarm", ())
+            .await?;
+        let describe = |alarm: &Alarm| {
+            let kind = match alarm.kind {
+                1 => "NOSPACE",
+                2 => "CORRUPT",
+                _ => "UNKNOWN",
+            };
+            format!("{kind} on member {:x}", alarm.member)
+        };
+        Ok(response.alarms.iter().map(describe).collect())
+    }
+
+    /// Downloads a snapshot to a new file that only its owner can read, and returns its size and
+    /// SHA-256. The file appears only if the snapshot's checksum is correct.
+    pub async fn save_snapshot(&self, url: &str, path: &Path) -> Result<(u64, String), Failure> {
+        const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
+        let failed = |status: Status| call_failure(url, METHOD, &status);
+        let mut file = AtomicFile::create_owner_only(path, false)?;
+        let mut grpc = within(REQUEST_TIMEOUT, url, Box::pin(self.connect(url))).await??;
+        let codec = ProstCodec::<(), SnapshotResponse>::default();
+        let call =
+            grpc.server_streaming(Request::new(()), PathAndQuery::from_static(METHOD), codec);
+        let mut stream = within(REQUEST_TIMEOUT, url, Box::pin(call))
+            .await?
+            .map_err(failed)?
+            .into_inner();
+        let mut verifier = SnapshotChecksumVerifier::default();
+        while let Some(chunk) = within(REQUEST_TIMEOUT, url, stream.message())
+            .await?
+            .map_err(failed)?
+        {
+            verifier.hash_chunk(&chunk.blob);
+            file.write(&chunk.blob)?;
+        }
+        let size = verifier.size();
+        let digest = verifier.verify_and_return_sha256().map_err(|error| {
+            Failure::failed(format!(
+                "the etcd snapshot from {url} was discarded: {error}"
+            ))
+        })?;
+        file.commit()?;
+        Ok((size, digest))
+    }
+
+    async fn call<Q, R>(&self, url: &str, method: &'static str, request: Q) -> Result<R, Failure>
+    where
+        Q: Message + Send + Sync + 'static,
+        R: Message + Default + Send + Sync + 'static,
+    {
+        let mut grpc = within(REQUEST_TIMEOUT, url, Box::pin(self.connect(url))).await??;
+        let codec = ProstCodec::<Q, R>::default();
+        let call = grpc.unary(
+            Request::new(request),
+            PathAndQuery::from_static(method),
+            codec,
+        );
+        let response = within(REQUEST_TIMEOUT, url, Box::pin(call)).await?;
+        response
+            .map(tonic::Response::into_inner)
+            .map_err(|status| call_failure(url, method, &status))
+    }
+
+    async fn connect(&self, url: &str) -> Result<Grpc<Channel>, Failure> {
+        let server = Server::parse(url)?;
+        let mut once = Some(server.connect(&self.tls, &server.host).await?);
+        let connector = tower::service_fn(move |_: http::Uri| {
+            std::future::ready(
+                once.take()
+                    .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)),
+            )
+        });
+        let broken = |error: tonic::transport::Error| transport_failure(url, &error);
+        let channel = Endpoint::from_static("http://etcd")
+            .connect_with_connector(connector)
+            .await
+            .map_err(broken)?;
+        let mut grpc = Grpc::new(channel);
+        grpc.ready().await.map_err(broken)?;
+        Ok(grpc)
+    }
+}
+
+fn call_failure(url: &str, method: &str, status: &Status) -> Failure {
+    match std::error::Error::source(status) {
+        Some(cause) => transport_failure(url, cause),
+        None => Failure::failed(format!(
+            "the etcd request {url}{method} failed: {}",
+            status.message()
+        )),
+    }
+}
+
+/// An entry of etcd's member list.
+#[derive(Clone, PartialEq, Message)]
+pub struct EtcdMember {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Empty until the member has started for the first time.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: Vec<String>,
+    #[prost(string, repeated, tag = "4")]
+    pub client_urls: Vec<String>,
+    #[prost(bool, tag = "5")]
+    pub is_learner: bool,
+}
+
+/// The state that one etcd member reports.
+#[derive(Clone, PartialEq, Message)]
+pub struct EtcdStatus {
+    #[prost(string, tag = "2")]
+    pub version: String,
+    /// The leader's ID, or 0 if the member knows no leader.
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+    #[prost(uint64, tag = "7")]
+    pub applied_index: u64,
+    /// The active alarms, and an entry if there is no leader.
+    #[prost(string, repeated, tag = "8")]
+    pub errors: Vec<String>,
+}
+
+impl EtcdStatus {
+    /// Returns the minor version: 6 for etcd 3.6.4.
+    pub fn minor(&self) -> Option<u16> {
+        super::objects::minor_version(&self.version)
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MemberListRequest {
+    #[prost(bool, tag = "1")]
+    linearizable: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct MemberListResponse {
+    #[prost(message, repeated, tag = "2")]
+    members: Vec<EtcdMember>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct AlarmResponse {
+    #[prost(message, repeated, tag = "2")]
+    alarms: Vec<Alarm>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Alarm {
+    #[prost(uint64, tag = "1")]
+    member: u64,
+    #[prost(int32, tag = "2")]
+    kind: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct SnapshotResponse {
+    #[prost(bytes = "vec", tag = "3")]
+    blob: Vec<u8>,
+}
