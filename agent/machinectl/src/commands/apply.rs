@@ -21,6 +21,7 @@ mod restarts;
 mod retired_keys;
 mod revision;
 mod survey;
+mod takeover;
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -49,9 +50,12 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Prints the differences between the cluster and its file, and changes nothing.
 pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(), Failure> {
-    let mut cluster = ManagedCluster::open(common, &args.plan)?;
+    let print_failure = |failure: &Failure| output::print_failure(args.plan.output.format, failure);
+    let mut cluster = ManagedCluster::open(common, &args.plan).inspect_err(print_failure)?;
     let goal = cluster.goal(&args.plan, true);
-    let (survey, plan) = Box::pin(cluster.survey_and_plan(&goal)).await?;
+    let (survey, plan) = Box::pin(cluster.survey_and_plan(&goal))
+        .await
+        .inspect_err(print_failure)?;
     let value = report::to_json(&cluster, &survey, &plan);
     output::print_result(args.plan.output.format, &value, || {
         report::to_text(&cluster, &survey, &plan)
@@ -77,6 +81,7 @@ struct ManagedCluster {
     /// The addresses from `-n NAME=ADDRESS`, at which machines are until their config has changed.
     old_addresses: HashMap<String, Target>,
     extensions: Delivery,
+    takeover: Option<Box<takeover::TakeoverSettings>>,
     charts: charts::RenderedCharts,
     /// The cluster file's warnings, which change when its charts are rendered.
     file_warnings: Vec<String>,
@@ -86,7 +91,7 @@ struct ManagedCluster {
 impl ManagedCluster {
     fn open(common: &GlobalArgs, args: &ClusterPlanArgs) -> Result<Self, Failure> {
         let source = &args.source;
-        let file = ClusterFile::read(&source.file, source.secrets.as_deref(), &source.keys())?;
+        let file = source.read()?;
         crate::wait::hide_in_progress_lines(file.definition.hidden_values());
         let (mut selected, mut old_addresses) = (BTreeSet::new(), HashMap::new());
         for text in &common.node {
@@ -144,12 +149,13 @@ impl ManagedCluster {
             old_addresses,
             revision: revision::resolve(
                 args.revision_time,
-                &source.file,
+                source.base_dir.as_ref().unwrap_or(&source.file),
                 jiff::Timestamp::now(),
                 &mut warnings,
             ),
             extensions: extensions::open_files(&file)?,
             charts,
+            takeover: takeover::TakeoverSettings::of(&file).map(Box::new),
             file_warnings: file.warnings(),
             warnings,
             file,
@@ -174,6 +180,7 @@ impl ManagedCluster {
             allow_older_revision: args.allow_older_revision,
             drop_revocations: args.drop_revocations,
             reboot: args.reboot,
+            allow_two_voters: args.allow_two_voters,
             can_read_codes,
             charts: self
                 .file

@@ -213,8 +213,10 @@ async fn snapshot(
     let mut machine = link.machine_client();
     let call = machine.etcd_snapshot(EtcdSnapshotRequest {});
     let stream = link.await_response(verb, call).await?;
-    let (size, digest) =
-        receive_snapshot(common, &link, verb, stream, |part| file.write(part)).await?;
+    let (size, digest) = receive_snapshot(common.request_timeout, &link, verb, stream, |part| {
+        file.write(part)
+    })
+    .await?;
     file.commit()?;
     files::print_to_stdout(&format!(
         "{}: {size} bytes, sha256 {digest}, in {}\n",
@@ -225,8 +227,8 @@ async fn snapshot(
 
 /// Receives a snapshot stream and passes each chunk to `write`. Returns the size and SHA-256
 /// digest, or an error if the snapshot is incomplete.
-async fn receive_snapshot(
-    common: &GlobalArgs,
+pub(super) async fn receive_snapshot(
+    chunk_timeout: Duration,
     link: &ApiConnection,
     verb: &str,
     mut stream: Streaming<EtcdSnapshotResponse>,
@@ -234,9 +236,9 @@ async fn receive_snapshot(
 ) -> Result<(u64, String), Failure> {
     let (mut checked, mut last_report) = (SnapshotChecksumVerifier::default(), Instant::now());
     loop {
-        let part = tokio::time::timeout(common.request_timeout, stream.message()).await;
+        let part = tokio::time::timeout(chunk_timeout, stream.message()).await;
         let part = part.map_err(|_| {
-            let waited = time::format_duration(common.request_timeout);
+            let waited = time::format_duration(chunk_timeout);
             Failure::unreachable(format!(
                 "{}: {verb}: the etcd snapshot download stalled: no data received for {waited}",
                 link.target()

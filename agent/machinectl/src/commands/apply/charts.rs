@@ -162,6 +162,16 @@ impl ManagedCluster {
                 continue;
             }
             let mut plan = plan::plan(goal, &survey);
+            if survey.takeover.is_some() {
+                // The findings of a takeover quote config values, which may come from encrypted files.
+                let texts = plan
+                    .blockers
+                    .iter_mut()
+                    .flat_map(|blocker| [&mut blocker.message, &mut blocker.next]);
+                for text in texts.chain(&mut plan.warnings) {
+                    *text = self.file.definition.scrub(std::mem::take(text));
+                }
+            }
             for chart in self.charts.charts.values() {
                 if chart.has_generated_values() {
                     plan.check_generated_values(&survey, &chart.record);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::execute::Executor;
 use super::observed::Survey;
@@ -27,7 +27,8 @@ pub(in crate::commands) async fn apply(
     common: &GlobalArgs,
     args: ApplyClusterArgs,
 ) -> Result<(), Failure> {
-    let cluster = ManagedCluster::open(common, &args.plan)?;
+    let print_failure = |failure: &Failure| output::print_failure(args.plan.output.format, failure);
+    let cluster = ManagedCluster::open(common, &args.plan).inspect_err(print_failure)?;
     let can_read_codes = args.consoles.is_some() || std::io::stdin().is_terminal();
     let mut run = Run {
         goal: cluster.goal(&args.plan, can_read_codes),
@@ -38,7 +39,7 @@ pub(in crate::commands) async fn apply(
         pacing: Pacing::default(),
         completed: Vec::new(),
     };
-    let (survey, plan) = run.survey_and_plan().await?;
+    let (survey, plan) = run.survey_and_plan().await.inspect_err(print_failure)?;
     let (format, text) = (
         args.plan.output.format,
         report::to_text(&run.cluster, &survey, &plan),
@@ -51,9 +52,10 @@ pub(in crate::commands) async fn apply(
     let result = Box::pin(run.run_to_completion(survey, plan)).await;
     let result = result.map_err(|failure| run.cluster.scrub(failure));
     value["completed"] = run.completed.into();
-    value["error"] = result.as_ref().err().map_or(Value::Null, |failure| {
-        json!({ "code": failure.kind as u8, "message": failure.message, "next": failure.next })
-    });
+    value["error"] = result
+        .as_ref()
+        .err()
+        .map_or(Value::Null, output::failure_to_json);
     output::print_result(format, &value, String::new)?;
     result
 }
@@ -136,8 +138,13 @@ impl Run<'_> {
             let unreachable: Vec<_> = unreachable.map(|machine| machine.name.clone()).collect();
             // A machine shows a code until it has found its seed.
             let may_pass = |kind| {
-                use BlockerKind::{NamesUnknown, NeedsCode, Unreachable};
-                matches!(kind, Unreachable | NamesUnknown | NeedsCode)
+                use BlockerKind::{
+                    NamesUnknown, NeedsCode, TakeoverEtcd, TakeoverUnreachable, Unreachable,
+                };
+                matches!(
+                    kind,
+                    Unreachable | NamesUnknown | NeedsCode | TakeoverEtcd | TakeoverUnreachable
+                )
             };
             let reason = match (unreachable.first(), plan.blockers.first()) {
                 _ if plan
@@ -170,7 +177,9 @@ impl Run<'_> {
             return Ok(());
         };
         let kind = match first.kind {
-            BlockerKind::Unreachable | BlockerKind::NamesUnknown => FailureKind::Unreachable,
+            BlockerKind::Unreachable
+            | BlockerKind::NamesUnknown
+            | BlockerKind::TakeoverUnreachable => FailureKind::Unreachable,
             BlockerKind::Untrusted => FailureKind::NotPermitted,
             _ => FailureKind::Refused,
         };

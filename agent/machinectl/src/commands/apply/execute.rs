@@ -45,6 +45,10 @@ impl Executor<'_> {
             return Box::pin(self.enrol_all(steps)).await;
         }
         for (index, step) in steps.iter().enumerate() {
+            if step.action == Action::Enrol {
+                Box::pin(self.enrol_all(std::slice::from_ref(step))).await?;
+                continue;
+            }
             self.announce(step);
             Box::pin(self.run_step(step)).await.map_err(|mut failure| {
                 let remaining = steps.len() - index - 1;
@@ -81,6 +85,12 @@ impl Executor<'_> {
         let drain = self.cluster.file.rollout.drain_args();
         match step.action {
             Action::RemoveEtcdMember => self.remove_etcd_member(name).await,
+            Action::SaveSnapshot => self.save_snapshot(name).await,
+            Action::VerifyTakeover => Box::pin(self.verify_takeover(name)).await,
+            Action::DeleteNode if self.survey.takeover.is_some() => {
+                let attempt = async || Box::pin(self.delete_node_directly(name)).await;
+                Box::pin(retry(name, "node", attempt)).await
+            }
             Action::DeleteNode => self.delete_node(name).await,
             Action::UpdateConfig => {
                 self.update_config(entry, machine).await?;

@@ -10,6 +10,7 @@ use machine_plan::formats::os_version::OsVersion;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 use super::erased_disks::ErasedDisk;
+use super::takeover::TakeoverSurvey;
 use crate::charts::record::ChartRecord;
 
 /// Everything that was observed about a cluster at one time.
@@ -27,6 +28,8 @@ pub(super) struct Survey {
     pub(super) upgrade_gates: Option<BTreeSet<String>>,
     /// The `kubernetesVersion` for new machines, if the cluster runs an older one than the file's.
     pub(super) version_for_new_machines: Option<String>,
+    /// Set while the cluster file has `cluster.takeover`.
+    pub(super) takeover: Option<Box<TakeoverSurvey>>,
 }
 
 #[derive(Debug, Clone)]
@@ -87,6 +90,8 @@ pub(super) struct ConfiguredMachine {
     pub(super) is_bootstrapped: Option<bool>,
     /// Whether the machine has ever been in a Kubernetes cluster. Older agents do not report that.
     pub(super) has_joined: Option<bool>,
+    /// Whether the active config has `cluster.takeover`.
+    pub(super) is_in_takeover: bool,
     /// Whether the whole config has taken effect and, if that is expected, the node is Ready.
     pub(super) is_healthy: bool,
     /// The fields of the active config, as additions to an empty config. Empty on a healthy machine.
@@ -164,6 +169,17 @@ impl Survey {
         self.machines.iter().find(|machine| machine.name == name)
     }
 
+    pub(super) fn is_configured(&self, name: &str) -> bool {
+        self.machine(name)
+            .and_then(SurveyedMachine::configured)
+            .is_some()
+    }
+
+    /// Whether the machine or the Node with this name is known to run machined.
+    pub(super) fn runs_machined(&self, name: &str) -> bool {
+        self.is_configured(name) || self.node(name).is_some_and(|node| node.runs_machined)
+    }
+
     pub(super) fn node(&self, name: &str) -> Option<&KubernetesNode> {
         self.nodes.iter().flatten().find(|node| node.name == name)
     }
@@ -193,6 +209,11 @@ impl SurveyedMachine {
 
     pub(super) fn is_present(&self) -> bool {
         self.state == MachineState::Present
+    }
+
+    /// Whether the machine is a control plane that has a config and stays in the cluster.
+    pub(super) fn is_configured_control_plane(&self) -> bool {
+        self.role.is_control_plane() && self.is_present() && self.configured().is_some()
     }
 
     pub(super) fn awaits_enrolment(&self) -> bool {

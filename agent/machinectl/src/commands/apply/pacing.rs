@@ -108,11 +108,17 @@ impl Executor<'_> {
             .configured_targets(&self.survey.machines, |machine| {
                 machine.role.is_control_plane()
             });
-        if targets.is_empty() {
-            self.cluster.session.all_targets()
-        } else {
-            targets
+        if !targets.is_empty() {
+            return targets;
         }
+        // When a takeover is undone, the only agents are on the control planes that are being removed.
+        let entries = self.cluster.file.definition.machines.iter();
+        let removed = entries.filter(|entry| {
+            entry.role.is_control_plane() && self.survey.is_configured(&entry.name)
+        });
+        let mut targets = self.cluster.session.all_targets();
+        targets.extend(removed.filter_map(|entry| self.cluster.target(entry)));
+        targets
     }
 
     async fn query_gates(&self, target: &Target) -> Result<CheckGatesResponse, Failure> {

@@ -6,6 +6,7 @@ mod extensions;
 mod guards;
 mod outdated_files;
 mod rollout_warnings;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod unhealthy;
@@ -46,6 +47,7 @@ pub(super) struct Goal {
     pub(super) allow_older_revision: bool,
     pub(super) drop_revocations: bool,
     pub(super) reboot: bool,
+    pub(super) allow_two_voters: bool,
     /// The names of the file's charts, in any state.
     pub(super) charts: BTreeSet<String>,
     /// Whether enrolment codes are available, from a terminal or from console logs.
@@ -61,6 +63,7 @@ pub(super) enum Phase {
     RemoveLostMachines,
     Configs,
     Extensions,
+    VerifyTakeover,
     EnrolControlPlanes,
     Bootstrap,
     EnrolWorkers,
@@ -89,6 +92,8 @@ pub(super) enum Action {
     FollowRollout,
     Reboot,
     Reset,
+    SaveSnapshot,
+    VerifyTakeover,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,6 +127,20 @@ pub(super) enum BlockerKind {
     RevocationDropped,
     SecretsOutdated,
     ChartDropped,
+    TakeoverUnreachable,
+    TakeoverKeys,
+    TakeoverSubnets,
+    TakeoverIssuer,
+    TakeoverVersion,
+    TakeoverEtcd,
+    TakeoverEncryption,
+    TakeoverEndpoint,
+    TakeoverMachines,
+    TakeoverNotRetired,
+    TakeoverTwoVoters,
+    TakeoverBootstrap,
+    TakeoverLastControlPlane,
+    TakeoverUnfinished,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -152,10 +171,15 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Returns the steps of the first phase.
+    /// Returns the steps of the first phase. In a takeover, the phase ends when one control plane
+    /// has joined, so that the cluster is checked again before the next one joins.
     pub(super) fn first_phase(&self) -> &[Step] {
         let mut phases = self.steps.chunk_by(|a, b| a.phase == b.phase);
-        phases.next().unwrap_or_default()
+        let steps = phases.next().unwrap_or_default();
+        match steps {
+            [first, _, ..] if first.action == Action::SaveSnapshot => &steps[..2],
+            _ => steps,
+        }
     }
 
     /// Whether any step changes a machine or the cluster.
@@ -182,6 +206,7 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     let defers_configs = planner.plan_configs(has_rollout);
     planner.plan_extensions(defers_configs);
     planner.plan_enrolments(defers_configs);
+    planner.plan_takeover_verification();
     planner.check_contact();
     planner.plan_bootstrap();
     planner.plan_reboots();
@@ -198,6 +223,7 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.check_installations();
     planner.warn_about_changed_gates();
     planner.warn_about_ignored_windows();
+    planner.plan_takeover();
     let mut plan = planner.plan;
     // Machines reboot during a rollout, so the rest is evaluated only after the rollout.
     if plan

@@ -96,7 +96,7 @@ pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
             "except": target.except,
         })
     });
-    json!({
+    let mut value = json!({
         "cluster": cluster.file.definition.name,
         "differs": differs(survey, plan),
         "machines": survey.machines.iter().map(machine_to_json).collect::<Value>(),
@@ -106,7 +106,16 @@ pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
         "skipped": plan.skipped,
         "unlisted": plan.unlisted,
         "warnings": cluster.all_warnings().chain(&plan.warnings).collect::<Vec<_>>(),
-    })
+    });
+    if let Some(takeover) = &survey.takeover {
+        let machines = takeover.old_nodes().map(|node| {
+            let mut machine = json!(node.local);
+            machine["name"] = json!(node.summary.name);
+            machine
+        });
+        value["takeover"] = json!({ "oldMachines": machines.collect::<Value>() });
+    }
+    value
 }
 
 pub(super) fn steps_to_json(steps: &[Step], plan: &Plan) -> Value {
@@ -180,7 +189,33 @@ pub(super) fn to_text(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
     for (names, details) in sections {
         let _ = writeln!(text, "{}:\n{details}", names.join(", "));
     }
+    for node in survey
+        .takeover
+        .iter()
+        .flat_map(|takeover| takeover.old_nodes())
+    {
+        let (name, lines) = (&node.summary.name, node.local.lines());
+        if !lines.is_empty() {
+            let _ = writeln!(
+                text,
+                "Only on the old machine {name}:\n  {}\n",
+                lines.join("\n  ")
+            );
+        }
+    }
     let mut notes = String::new();
+    if let Some(takeover) = survey.takeover.as_ref().filter(|found| found.live.is_ok()) {
+        let old: Vec<_> = takeover
+            .old_nodes()
+            .map(|node| node.summary.name.clone())
+            .collect();
+        let state = if old.is_empty() {
+            "no old Node remains; to finish, remove cluster.takeover and apply".to_owned()
+        } else {
+            format!("old machines to replace and retire: {}", list_names(&old))
+        };
+        let _ = writeln!(notes, "takeover: {state}");
+    }
     for warning in cluster.all_warnings().chain(&plan.warnings) {
         let _ = writeln!(notes, "warning: {warning}");
     }
@@ -239,6 +274,8 @@ pub(super) fn describe(step: &Step, plan: &Plan) -> String {
         Action::SendExtensions => "send extension files",
         Action::Wait => "wait until healthy",
         Action::Enrol => "enrol, or install to disk from the installer image",
+        Action::SaveSnapshot => "save an etcd snapshot before the join",
+        Action::VerifyTakeover => "test Secrets and tokens against the other API servers",
         Action::Bootstrap => "bootstrap a new cluster",
         Action::StartRollout => {
             return plan

@@ -27,7 +27,13 @@ pub(super) fn resolve(
 fn commit_time(file: &Path, warnings: &mut Vec<String>) -> Option<Timestamp> {
     let absolute = std::path::absolute(file).ok()?;
     let (directory, name) = (absolute.parent()?, absolute.file_name()?.to_str()?);
-    let tracked = if file == Path::new("-") { "." } else { name };
+    // A `--base-dir` counts as tracked if any file in it is.
+    let tracked = if file == Path::new("-") || file.is_dir() {
+        "."
+    } else {
+        name
+    };
+    let directory = if file.is_dir() { file } else { directory };
     let seconds = match git(directory, &["ls-files", "--", tracked]) {
         Ok(listed) if listed.is_empty() => return None,
         Ok(_) => git(

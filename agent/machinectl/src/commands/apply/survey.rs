@@ -6,6 +6,7 @@ use machine_config::KubernetesVersion;
 use machine_config::cluster_file::{
     MachineEntry, MachineState, field_changes, stored_kubernetes_version,
 };
+use machine_config::syntax::machine_config_as_json;
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{
@@ -15,7 +16,7 @@ use machined_proto::v1::{
 
 use super::erased_disks::{self, ErasedDisk};
 use super::observed::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
-use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision};
+use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision, takeover};
 use crate::charts::record::ChartRecord;
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
@@ -91,7 +92,9 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
             .and_then(|latest| latest.options)
             .map(|options| options.wait_for.into_iter().collect()),
         version_for_new_machines,
+        takeover: None,
     };
+    Box::pin(takeover::extend_survey(cluster, &mut survey)).await;
 
     // A machine that is gone is contacted only to make sure that it does not respond.
     let is_listed = |entry: &&MachineEntry| {
@@ -354,6 +357,8 @@ async fn observe(
         etcd_minor: minors_of(true).next(),
         is_bootstrapped,
         has_joined,
+        is_in_takeover: machine_config_as_json(&stored.text)
+            .is_some_and(|config| config["cluster"]["takeover"].is_object()),
         is_healthy: status.settled && is_ready && not_applied.is_empty(),
         not_applied,
         pending_reboot: status.next_boot.iter().map(scrub).collect(),

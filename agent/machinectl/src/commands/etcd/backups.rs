@@ -150,7 +150,8 @@ pub(super) async fn download_and_verify(
     let name = backup.name.clone();
     let call = machine.etcd_backup(EtcdBackupRequest { name });
     let stream = link.await_response(verb, call).await?;
-    let (size, digest) = receive_snapshot(common, link, verb, stream, write).await?;
+    let (size, digest) =
+        receive_snapshot(common.request_timeout, link, verb, stream, write).await?;
     if digest == backup.sha256 {
         Ok(format!("{size} bytes, sha256 {digest}"))
     } else {

@@ -31,7 +31,8 @@ pub(super) fn cluster_state(survey: &Survey) -> ClusterState {
         machine.contact_error().is_some()
             || (machine.role.holds_ca_keys() && is_bootstrapped(machine).is_none())
     };
-    if survey.nodes.is_ok() || machines().any(is_running) {
+    // A cluster that is taken over exists even if it does not respond.
+    if survey.takeover.is_some() || survey.nodes.is_ok() || machines().any(is_running) {
         ClusterState::Running
     } else if machines().any(|machine| machine.role.holds_ca_keys() && is_unknown(machine)) {
         ClusterState::Unknown

@@ -4,6 +4,7 @@ use machined_proto::v1::{EtcdMember, KubernetesNode};
 mod charts;
 mod mistakes;
 mod rollout_warnings;
+mod takeover;
 
 use super::*;
 use crate::commands::apply::observed::{ConfigDifference, ConfiguredMachine};
@@ -29,6 +30,7 @@ impl World {
                 rollout: None,
                 upgrade_gates: None,
                 version_for_new_machines: None,
+                takeover: None,
             },
         };
         names.split(' ').for_each(|name| world.add(name));

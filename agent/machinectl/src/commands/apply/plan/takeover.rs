@@ -1,0 +1,212 @@
+//! Adds the steps of a takeover to a plan, and decides which findings block the plan.
+
+mod health;
+mod machines;
+mod settings;
+
+use super::{Action, Blocker, BlockerKind, Phase, Plan, Planner, Step, Survey};
+use crate::commands::apply::takeover::TakeoverSurvey;
+
+impl Planner<'_> {
+    /// Plans the test of each new control plane that has joined but has not passed the test.
+    pub(super) fn plan_takeover_verification(&mut self) {
+        let survey = self.survey;
+        let Some(takeover) = survey
+            .takeover
+            .as_deref()
+            .filter(|found| found.live.is_ok())
+        else {
+            return;
+        };
+        // No machine joins before the test, even if -n leaves the untested control plane out.
+        let machines = if self.plan.has_action(&[Action::Enrol]) {
+            survey.machines.iter().collect()
+        } else {
+            self.selected()
+        };
+        for machine in machines {
+            let is_verified = takeover
+                .node(&machine.name)
+                .is_some_and(|node| node.is_verified);
+            if machine.is_configured_control_plane() && !is_verified {
+                self.add(Phase::VerifyTakeover, Action::VerifyTakeover, machine);
+            }
+        }
+    }
+
+    /// Must run last: it needs the sorted steps, and replaces advice that is wrong in a takeover.
+    pub(super) fn plan_takeover(&mut self) {
+        let survey = self.survey;
+        let found = match survey.takeover.as_deref() {
+            Some(takeover) => {
+                self.surround_control_plane_joins();
+                self.plan
+                    .unlisted
+                    .retain(|name| takeover.settings.section.machine(name).is_none());
+                self.takeover_blockers(takeover)
+            }
+            None => finish_blocker(survey).into_iter().collect(),
+        };
+        self.plan.blockers.retain(|other| {
+            !found.iter().any(|own| match own.kind {
+                BlockerKind::TakeoverNotRetired => own.machine == other.machine,
+                _ => other.kind == BlockerKind::NamesUnknown,
+            })
+        });
+        self.plan.blockers.splice(..0, found);
+    }
+
+    /// Puts a snapshot before the enrolment of each control plane, and a test after it.
+    fn surround_control_plane_joins(&mut self) {
+        for step in std::mem::take(&mut self.plan.steps) {
+            let machine = step
+                .machine
+                .as_deref()
+                .and_then(|name| self.survey.machine(name));
+            if step.action == Action::Enrol
+                && machine.is_some_and(|machine| machine.role.is_control_plane())
+            {
+                let actions = [Action::SaveSnapshot, Action::Enrol, Action::VerifyTakeover];
+                self.plan.steps.extend(actions.map(|action| Step {
+                    action,
+                    ..step.clone()
+                }));
+            } else {
+                self.plan.steps.push(step);
+            }
+        }
+    }
+
+    fn takeover_blockers(&mut self, takeover: &TakeoverSurvey) -> Vec<Blocker> {
+        let (survey, plan) = (self.survey, &self.plan);
+        let mut blockers = self.forbidden_requests(takeover);
+        blockers.extend(machines::check_steps(survey, takeover, plan));
+        // An undo must work although the file is wrong.
+        let only_removes =
+            plan.has_action(&[Action::Reset, Action::RemoveEtcdMember, Action::DeleteNode])
+                && !plan.has_action(&[Action::Enrol, Action::UpdateConfig]);
+        // An earlier step may repair the cluster. Its health is checked again before the join.
+        let needs_health = plan.steps.first().is_none_or(|step| {
+            matches!(
+                step.action,
+                Action::SaveSnapshot | Action::Enrol | Action::VerifyTakeover
+            )
+        }) || (takeover.live.is_err() && !plan.has_changes());
+        let mut warnings = settings::warnings(takeover);
+        for (blocks, findings) in [
+            (!only_removes, settings::check(takeover)),
+            (needs_health, machines::check_list(survey, takeover)),
+            (needs_health, health::check(survey, takeover)),
+        ] {
+            if blocks {
+                blockers.extend(findings);
+            } else {
+                warnings.extend(findings.into_iter().map(|finding| finding.message));
+            }
+        }
+        self.plan.warnings.extend(warnings);
+        blockers
+    }
+
+    fn forbidden_requests(&self, takeover: &TakeoverSurvey) -> Vec<Blocker> {
+        let (goal, mut found) = (self.goal, Vec::new());
+        if goal.bootstrap {
+            found.push(blocker(
+                BlockerKind::TakeoverBootstrap,
+                "--bootstrap is refused during a takeover, because it would start a second, empty cluster",
+                "omit --bootstrap; new machines join the running cluster",
+            ));
+        }
+        let etcd_minors = goal.etcd_minor.zip(takeover.settings.section.etcd_minor);
+        if etcd_minors.is_some_and(|(wanted, pinned)| wanted != pinned)
+            || self
+                .plan
+                .rollout
+                .as_ref()
+                .is_some_and(|target| target.kubernetes_minor.or(target.etcd_minor).is_some())
+        {
+            found.push(blocker(
+                BlockerKind::TakeoverVersion,
+                "the minor versions of Kubernetes and etcd cannot change during a takeover",
+                "restore cluster.kubernetesVersion and remove rollout.etcd; upgrade after the takeover is finished",
+            ));
+        }
+        let removed = self
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::RemoveEtcdMember);
+        let has_one_member = self.survey.members.iter().flatten().count() == removed.count() + 1;
+        if has_one_member && self.plan.has_action(&[Action::SaveSnapshot]) && !goal.allow_two_voters
+        {
+            found.push(blocker(
+                BlockerKind::TakeoverTwoVoters,
+                "the join takes etcd from one voter to two; the Kubernetes API then stops if either machine fails",
+                "to accept this until a third control plane joins or the old one is retired, add --allow-two-voters",
+            ));
+        }
+        found
+    }
+}
+
+/// Refuses to remove `cluster.takeover` from the machines while an old Node or etcd member exists.
+fn finish_blocker(survey: &Survey) -> Option<Blocker> {
+    let mut configured = survey
+        .machines
+        .iter()
+        .filter_map(|machine| machine.configured());
+    if !configured.any(|machine| machine.is_in_takeover) {
+        return None;
+    }
+    let (nodes, members) = match (&survey.nodes, &survey.members) {
+        (Ok(nodes), Ok(members)) => (nodes, members),
+        (Err(why), _) | (_, Err(why)) => {
+            return Some(blocker(
+                BlockerKind::TakeoverUnreachable,
+                format!(
+                    "cannot finish the takeover, because the Nodes or etcd members are unknown: {why}"
+                ),
+                "check the control planes with machinectl health; if a config needs a repair first, send it with machinectl apply-config",
+            ));
+        }
+    };
+    let nodes = nodes.iter().filter(|node| !node.runs_machined);
+    let members = members
+        .iter()
+        .filter(|member| !survey.runs_machined(&member.name));
+    let old: Vec<_> = nodes
+        .map(|node| format!("Node {}", node.name))
+        .chain(members.map(health::describe_member))
+        .collect();
+    (!old.is_empty()).then(|| {
+        blocker(
+            BlockerKind::TakeoverUnfinished,
+            format!("cannot finish the takeover while old machines are in the cluster: {}", old.join(", ")),
+            "restore cluster.takeover, and remove each old machine with machinectl takeover retire NAME",
+        )
+    })
+}
+
+fn blocker(kind: BlockerKind, message: impl Into<String>, next: impl Into<String>) -> Blocker {
+    Blocker {
+        kind,
+        machine: None,
+        message: message.into(),
+        next: next.into(),
+    }
+}
+
+impl Blocker {
+    fn on(self, machine: &str) -> Self {
+        Self {
+            machine: Some(machine.to_owned()),
+            ..self
+        }
+    }
+}
+
+impl Plan {
+    fn has_action(&self, actions: &[Action]) -> bool {
+        self.steps.iter().any(|step| actions.contains(&step.action))
+    }
+}
