@@ -6,6 +6,7 @@
 mod config;
 mod encryption;
 mod fields;
+mod imported;
 mod patch;
 mod recovery;
 mod rotation;
@@ -21,6 +22,9 @@ use crate::secrets::ClusterSecrets;
 use crate::types::Role;
 pub(crate) use config::render_machine_config_yaml;
 pub use encryption::{KeyRotationStep, replace_encryption_keys_in_yaml};
+pub use imported::{
+    ImportedCa, ImportedInput, ImportedKeys, ImportedKeysError, generate_secrets_from_imported,
+};
 pub use patch::ConfigPatch;
 pub(crate) use patch::check_patch_syntax;
 pub use recovery::{render_disk_recovery_yaml, replace_disk_recovery_in_yaml};

@@ -16,6 +16,7 @@ mod consistency;
 #[warn(missing_docs)]
 mod document;
 mod encoding;
+mod encryption_rules;
 mod extras;
 pub mod foreign_files;
 mod foreign_names;
@@ -53,6 +54,7 @@ mod yaml;
 pub use bundle::ConfigBundle;
 pub use consistency::{duplicate_hostname_and_ips, mismatched_cluster_settings};
 pub use encoding::decode_to_utf8;
+pub use encryption_rules::{EncryptionCipher, EncryptionRules, ProviderKey};
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
 pub use minor_upgrade::minor_upgrade_problems;

@@ -6,6 +6,7 @@ use machine_pki::{
     CaKind, CertificateAuthority, RecoveryKey, Secret, recovery_secret_from_private_key,
 };
 
+use crate::encryption_rules::EncryptionRules;
 use crate::signing_keys::{KeyHistory, SecondTrustedKey};
 
 /// The organization (`O=`) in a machine's own certificate. It is the same for all roles.
@@ -82,10 +83,12 @@ pub struct EncryptionKeys {
     pub next: Option<Secret>,
     /// The key before the last rotation. Some Secrets may still be encrypted with it.
     pub previous: Option<Secret>,
+    /// The `EncryptionConfiguration` of a cluster that was taken over.
+    pub imported: Option<EncryptionRules>,
 }
 
 impl EncryptionKeys {
-    /// Returns every key that is used for decryption: the current, next and previous key.
+    /// Returns the cluster's own keys, which all decrypt: the current, next and previous key.
     pub fn all_decryption_keys(&self) -> impl Iterator<Item = &Secret> {
         [&self.key, &self.next, &self.previous]
             .into_iter()
@@ -224,6 +227,7 @@ impl ClusterSecrets {
         let passwords = self.user_credentials().map(|user| &user.password);
         keys.chain(others.into_iter().flatten())
             .chain(self.encryption.all_decryption_keys())
+            .chain(self.encryption.imported_keys())
             .chain(clients)
             .chain(passwords)
     }

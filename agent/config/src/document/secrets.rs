@@ -64,6 +64,11 @@ pub(crate) struct SecretsDocument {
     /// The key that `encryptionKey` replaced, for Secrets that have not been rewritten since.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) previous_encryption_key: Option<Secret>,
+    /// The text of the `EncryptionConfiguration` of a cluster that was taken over. Only for control planes. API servers write with its
+    /// providers while `cluster.takeover` is set, and only read with them afterwards. `machinectl rotate encryption-key` retires its keys.
+    /// A resource with `providers: []` is encrypted with `encryptionKey` alone.
+    #[schemars(with = "Option<String>", extend("writeOnly" = true))]
+    pub(crate) imported_encryption: Option<Secret>,
     /// The secret from which each machine's `diskRecoveryKey` is derived: 32 bytes in base64. It belongs in the cluster's secrets file, and
     /// `machinectl` sends it to no machine. If it is missing, it is derived from the key of `machineCA`. Only `machinectl rotate
     /// recovery-key` changes it.

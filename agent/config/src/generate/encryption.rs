@@ -3,7 +3,12 @@
 
 use machine_pki::{PkiError, Secret, random_encryption_key};
 
+use super::fields::replace_top_level_fields;
+use crate::encryption_rules::EncryptionRules;
 use crate::secrets::EncryptionKeys;
+use crate::write::YamlWriter;
+
+const IMPORTED_FIELD: &str = "importedEncryption";
 
 /// A step in the rotation of the encryption key for Kubernetes Secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,7 +17,7 @@ pub enum KeyRotationStep {
     AddNewKey,
     /// The API servers encrypt with the new key.
     UseNewKey,
-    /// The API servers have only the new key.
+    /// The API servers have only the new key. Imported keys are removed too.
     RemoveOldKey,
 }
 
@@ -27,13 +32,23 @@ impl EncryptionKeys {
             key: key.clone(),
             next,
             previous,
+            imported: self.imported.clone(),
         };
         Ok(match (&self.next, &self.previous) {
             (Some(_), _) => (
                 KeyRotationStep::UseNewKey,
                 keys(&self.next, None, self.key.clone()),
             ),
-            (None, Some(_)) => (KeyRotationStep::RemoveOldKey, keys(&self.key, None, None)),
+            (None, Some(_)) => (
+                KeyRotationStep::RemoveOldKey,
+                Self {
+                    imported: self
+                        .imported
+                        .as_ref()
+                        .and_then(EncryptionRules::without_keys),
+                    ..keys(&self.key, None, None)
+                },
+            ),
             (None, None) => {
                 let new = Some(random_encryption_key()?);
                 (KeyRotationStep::AddNewKey, keys(&self.key, new, None))
@@ -54,6 +69,7 @@ impl EncryptionKeys {
             key: key.clone(),
             next,
             previous: None,
+            imported: self.imported.clone(),
         })
     }
 }
@@ -70,6 +86,12 @@ pub(super) fn keys_with_field_names(
     fields
         .into_iter()
         .filter_map(|(name, key)| Some((name, key.as_ref()?)))
+}
+
+pub(super) fn write_imported(out: &mut YamlWriter, keys: &EncryptionKeys) {
+    if let Some(rules) = &keys.imported {
+        out.write_string_field(0, IMPORTED_FIELD, rules.to_yaml().expose());
+    }
 }
 
 /// Replaces the encryption keys in a document stream and leaves all other lines unchanged. The
@@ -111,5 +133,11 @@ pub fn replace_encryption_keys_in_yaml(text: &Secret, keys: &EncryptionKeys) -> 
             }
         }
     }
-    Secret::new(new)
+    let new = Secret::new(new);
+    if keys.imported.is_none() && !text.contains(IMPORTED_FIELD) {
+        return new;
+    }
+    let mut imported = YamlWriter::empty();
+    write_imported(&mut imported, keys);
+    replace_top_level_fields(&new, &[IMPORTED_FIELD], &Secret::new(imported.finish()))
 }

@@ -41,6 +41,13 @@ pub fn generate_secrets_with_external_etcd(
     external_etcd: Option<ExternalEtcdCredentials>,
     now: SystemTime,
 ) -> Result<Secret, GenerateError> {
+    Ok(render_secrets_yaml(&generate_secrets(external_etcd, now)?))
+}
+
+pub(super) fn generate_secrets(
+    external_etcd: Option<ExternalEtcdCredentials>,
+    now: SystemTime,
+) -> Result<ClusterSecrets, PkiError> {
     let ca = |kind| -> Result<CaCertAndOptionalKey, PkiError> {
         let authority = CertificateAuthority::generate(kind, now)?;
         Ok(CaCertAndOptionalKey::new(
@@ -49,7 +56,7 @@ pub fn generate_secrets_with_external_etcd(
         ))
     };
     let signing = ServiceAccountKey::generate()?;
-    Ok(render_secrets_yaml(&ClusterSecrets {
+    Ok(ClusterSecrets {
         machine_ca: ca(CaKind::Machine)?,
         kubernetes_ca: Some(ca(CaKind::Kubernetes)?),
         etcd_ca: Some(ca(CaKind::Etcd)?),
@@ -74,7 +81,7 @@ pub fn generate_secrets_with_external_etcd(
         registries: BTreeMap::new(),
         proxy: None,
         backup_store: None,
-    }))
+    })
 }
 
 /// Returns the machine CA, or an error if the secrets lack any required key.
@@ -256,6 +263,7 @@ pub fn render_secrets_yaml(secrets: &ClusterSecrets) -> Secret {
     for (name, key) in encryption::keys_with_field_names(&secrets.encryption) {
         out.write_string_field(0, name, key.expose());
     }
+    encryption::write_imported(&mut out, &secrets.encryption);
     recovery::write_fields(&mut out, &secrets.disk_recovery);
     if !secrets.registries.is_empty() {
         out.write_section_key(0, "registries");

@@ -135,6 +135,7 @@ pub(crate) fn validate(
         key: document.encryption_key,
         next: document.next_encryption_key,
         previous: document.previous_encryption_key,
+        imported: encryption::parse_imported(document.imported_encryption.as_ref(), role, report),
     };
     encryption::validate(&encryption, role, report);
     let registries = clients::validate_registry_credentials(document.registries, role, report);

@@ -39,3 +39,10 @@ openssl req -new -key rsa-pkcs1.key -out rsa.csr -subj /CN=rsa
 rm greedy.key
 # kubeadm.crt and kubeadm.key are a real kubeadm 1.20.2's: RSA, PKCS#1, serial number 0, ten years.
 #   kubeadm init phase certs ca --cert-dir "$folder"
+# kubeadm-ecdsa.* (encryptionAlgorithm: ECDSA-P256) and kubeadm-sa.* (RSA) are from `kubeadm init phase certs all`.
+# CAs without a common name, as in Talos clusters: one with an empty subject, and an intermediate CA.
+openssl ecparam -name prime256v1 -genkey -noout -out empty-subject.key
+ca empty-subject /
+openssl ecparam -name prime256v1 -genkey -noout -out intermediate.key
+openssl req -x509 -days 36500 -key intermediate.key -out intermediate.crt -subj /O=kubernetes \
+    -CA rsa-pkcs1.crt -CAkey rsa-pkcs1.key -addext keyUsage=critical,digitalSignature,keyCertSign

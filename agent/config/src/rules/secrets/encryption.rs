@@ -4,6 +4,7 @@ use data_encoding::BASE64;
 use machine_pki::Secret;
 
 use super::forbidden_for_role;
+use crate::encryption_rules::EncryptionRules;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
@@ -33,6 +34,13 @@ pub(super) fn validate(keys: &EncryptionKeys, role: Option<Role>, report: &mut P
         }
         seen.push((name, key));
     }
+    if keys.imported.is_some() && keys.key.is_none() {
+        let error = ValueError::new("is required because importedEncryption is set");
+        report.reject_value(
+            &DocumentPath::root().key("encryptionKey"),
+            error.with_hint("restore the key that machinectl import generated"),
+        );
+    }
     if keys.next.is_some() && keys.previous.is_some() {
         let error = ValueError::new("cannot be set together with previousEncryptionKey");
         let hint = "finish the current key rotation first: rewrite all Secrets, then remove previousEncryptionKey";
@@ -41,6 +49,23 @@ pub(super) fn validate(keys: &EncryptionKeys, role: Option<Role>, report: &mut P
             error.with_hint(hint),
         );
     }
+}
+
+/// Parses `importedEncryption`, which only control planes may have.
+pub(super) fn parse_imported(
+    text: Option<&Secret>,
+    role: Option<Role>,
+    report: &mut ProblemReport<'_>,
+) -> Option<EncryptionRules> {
+    let at = DocumentPath::root().key("importedEncryption");
+    match (role, EncryptionRules::parse(text?.expose())) {
+        (Some(role @ (Role::Worker | Role::Etcd)), _) => {
+            report.reject_key(&at, forbidden_for_role(role))
+        }
+        (_, Err(error)) => report.reject_value(&at, error),
+        (_, Ok(rules)) => return Some(rules),
+    }
+    None
 }
 
 fn check_key(key: &Secret) -> Result<(), ValueError> {

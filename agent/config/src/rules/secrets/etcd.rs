@@ -80,10 +80,14 @@ pub(super) fn validate_external_etcd_credentials(
     report: &mut ProblemReport<'_>,
 ) {
     let at = DocumentPath::root().key("externalEtcd");
-    if let Err(error) = check_ca_certificate(&section.ca) {
+    if let Err(error) =
+        check_each_certificate(&section.ca, |pem| check_ca_certificate(pem).map(drop))
+    {
         report.reject_subtree(&at.key("ca"), error);
     }
-    if let Err(error) = check_single_pem_block(&section.certificate, "CERTIFICATE") {
+    if let Err(error) = check_each_certificate(&section.certificate, |pem| {
+        check_single_pem_block(pem, "CERTIFICATE")
+    }) {
         report.reject_subtree(&at.key("certificate"), error);
     } else if inspect_certificate(&section.certificate).is_err() {
         report.reject_subtree(
@@ -94,4 +98,17 @@ pub(super) fn validate_external_etcd_credentials(
         let error = ValueError::new("the private key does not match the client certificate");
         report.reject_value(&at.key("key"), error);
     }
+}
+
+/// Checks each certificate of a bundle or chain, together with the text up to the next certificate.
+fn check_each_certificate(
+    pem: &str,
+    check: impl Fn(&str) -> Result<(), ValueError>,
+) -> Result<(), ValueError> {
+    let mut start = 0;
+    for (next, _) in pem.match_indices("-----BEGIN CERTIFICATE-----").skip(1) {
+        check(&pem[start..next])?;
+        start = next;
+    }
+    check(&pem[start..])
 }
