@@ -2,6 +2,7 @@
 
 mod encryption_key;
 pub(super) mod signing_keys;
+mod takeover;
 
 use crate::args::{GlobalArgs, RotateCommand};
 use crate::cluster_file;

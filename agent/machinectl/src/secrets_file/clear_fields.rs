@@ -11,7 +11,12 @@ pub(super) fn find(stored: &[u8], decrypted: &[u8]) -> Vec<String> {
     let secrets = machine_config::parse_secrets_file(decrypted).ok();
     let is_secret = |text: &str| {
         let mut values = secrets.iter().flat_map(ClusterSecrets::secret_values);
-        has_private_key(text) || values.any(|value| value.expose().trim() == text)
+        let mut imported = secrets
+            .iter()
+            .flat_map(|secrets| secrets.encryption.imported_keys());
+        has_private_key(text)
+            || imported.any(|key| text.contains(key.expose()))
+            || values.any(|value| value.expose().trim() == text)
     };
     let documents = parse_expanding_aliases(&String::from_utf8_lossy(stored), &mut Vec::new());
     let roots = documents.iter().map(|root| (DocumentPath::root(), root));

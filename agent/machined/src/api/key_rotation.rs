@@ -85,6 +85,17 @@ impl KeyRotationApi {
         .await
     }
 
+    /// Refuses new keys during a takeover. No rotation can start without staged keys.
+    fn check_no_takeover(&self) -> Result<(), Status> {
+        let entry = self.0.ledger.active_config();
+        if entry.is_some_and(|entry| entry.bundle.config.takeover().is_some()) {
+            return Err(Status::failed_precondition(
+                "cannot rotate keys while cluster.takeover is set, because the old machines would not trust the new keys; finish the takeover first",
+            ));
+        }
+        Ok(())
+    }
+
     /// Refuses to enter a pass while the machine may still roll back to a release that ignores the
     /// rotation.
     fn check_no_trial_boot(&self) -> Result<(), Status> {
@@ -121,6 +132,7 @@ impl KeyRotationService for KeyRotationApi {
         let (scope, up_to) = parse_scope_and_pass(&request.scope, &request.approved_pass)?;
         let keys = parse_keys(request.keys)?;
         check_client_keeps_access(&peer, &keys, scope, up_to)?;
+        self.check_no_takeover()?;
         let approval = RotationApproval {
             up_to,
             without: request.without.into_iter().collect(),

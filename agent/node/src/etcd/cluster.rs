@@ -41,7 +41,7 @@ use connection::{is_already_voter_error, with_timeout};
 use maintenance_lock::parse_lock;
 pub use peers::MembersToQuery;
 pub use report::MembersReport;
-pub use secrets::{filter_undecryptable, secrets_key_prefix};
+pub use secrets::{ScanRange, filter_undecryptable, secrets_key_prefix};
 
 /// Part of etcd's error when the cluster already has a learner.
 const ERR_TOO_MANY_LEARNERS: &str = "too many learner members";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use machine_plan::health::probe::Probe;
 use tokio::time::Instant;
 
-use crate::etcd::cluster::{EtcdClient, secrets_key_prefix};
+use crate::etcd::cluster::{EtcdClient, ScanRange, secrets_key_prefix};
 use crate::ledger::ConfigEntry;
 
 /// How long the API server may be unready before the Secrets are scanned. Most API servers are
@@ -80,7 +80,8 @@ impl UndecryptableSecretsScanner {
             None => (EtcdClient::default(), [node_ip].into()),
         };
         let prefix = secrets_key_prefix(config);
-        let names = etcd.undecryptable_secrets(&secrets.encryption, &at, &prefix);
+        let range = ScanRange::new(&prefix, &secrets.encryption);
+        let names = etcd.undecryptable_secrets(&secrets.encryption, &at, range);
         // Ignore errors: an unreachable etcd is reported by a separate condition.
         if let Ok(names) = names.await {
             self.state().names = names;

@@ -251,8 +251,9 @@ pub fn undecryptable_secrets_message(secrets: &[&str], secretbox: bool) -> Optio
          encryption-key DIR --read-with DIR/secrets.yaml.oldN adds it to their configs as \
          previousEncryptionKey"
     } else {
-        "another cluster encrypted the Secrets with a provider that machined does not support: \
-         rewrite them unencrypted in that cluster, and take a new snapshot"
+        "the Secrets were encrypted with another cluster's provider. If that cluster was taken \
+         over, machinectl rotate encryption-key DIR --read-with DIR/secrets.yaml.oldN restores its \
+         keys. Otherwise rewrite them unencrypted in that cluster, and take a new snapshot"
     };
     (!secrets.is_empty()).then(|| {
         format!(

@@ -2,6 +2,8 @@
 
 pub mod takeover;
 
+mod imported_encryption;
+
 use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, minor_upgrade_problems};
 use machine_pki::CaKind;
 
@@ -343,6 +345,7 @@ pub fn check_encryption_and_signing_keys(
     new: &ConfigBundle,
     try_mode: bool,
 ) -> Result<(), ConfigConflict> {
+    let [was_takeover, is_takeover] = [old, new].map(|bundle| bundle.config.takeover().is_some());
     let has_other_control_planes = new.config.control_plane_addresses().len() > 1;
     let (Some(old), Some(new)) = (&old.secrets, &new.secrets) else {
         return Ok(());
@@ -354,6 +357,7 @@ pub fn check_encryption_and_signing_keys(
         let hint = "omit the secrets to keep the current ones; to change the key, use machinectl rotate encryption-key";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
+    imported_encryption::check((had, was_takeover), (has, is_takeover), try_mode)?;
     // If the old config can already decrypt with the new key, this machine can read what other
     // control planes write, and can roll back safely.
     let is_new_key = !had.can_decrypt_writes_of(has);

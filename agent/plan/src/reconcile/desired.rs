@@ -186,7 +186,9 @@ impl DesiredState {
         let control_plane = config.role().is_control_plane();
         let node = config.role().is_kubernetes_node();
         let has_etcd_member = config.has_etcd_member();
-        let encryption = render::encryption_config(&secrets.encryption).filter(|_| control_plane);
+        let encryption =
+            render::encryption_config(&secrets.encryption, config.takeover().is_some())
+                .filter(|_| control_plane);
         let etcd_start = match joined {
             Some(joined) => EtcdStartMode::Join {
                 initial_cluster: joined.initial_cluster.clone(),

@@ -7,50 +7,26 @@ use sha2::{Digest, Sha256};
 use super::static_pods::pki_path;
 use crate::render::files::RenderedFile;
 
-/// The provider without encryption, which reads Secrets that were written before the cluster had a
-/// key.
-const IDENTITY_PROVIDER: &str = "  - identity: {}\n";
-
 /// The prefix of a Secret's value in etcd when it is encrypted with this configuration.
 pub const ENCRYPTED_ETCD_VALUE_PREFIX: &str = "k8s:enc:secretbox:v1:key1:";
 
 /// Renders the API server's EncryptionConfiguration, or returns `None` if the cluster has no
 /// encryption key.
-///
-/// The first provider encrypts, and all providers are tried for decryption. Every key has the same
-/// name, because the name is stored with the data and a machine cannot know which name another
-/// machine gave to a key.
 #[must_use]
-pub fn encryption_config(keys: &EncryptionKeys) -> Option<RenderedFile> {
+pub fn encryption_config(keys: &EncryptionKeys, during_takeover: bool) -> Option<RenderedFile> {
     keys.all_decryption_keys().next()?;
-    let mut text = "apiVersion: apiserver.config.k8s.io/v1
-kind: EncryptionConfiguration
-resources:
-- resources:
-  - secrets
-  providers:
-"
-    .to_owned();
-    if keys.key.is_none() {
-        text.push_str(IDENTITY_PROVIDER);
-    }
-    for key in keys.all_decryption_keys() {
-        text.push_str(&format!(
-            "  - secretbox:\n      keys:\n      - name: key1\n        secret: {}\n",
-            key.expose()
-        ));
-    }
-    if keys.key.is_some() {
-        text.push_str(IDENTITY_PROVIDER);
-    }
-    Some(RenderedFile::secret(config_path(keys), Secret::new(text)))
+    let text = keys.api_server_rules(during_takeover).to_yaml();
+    let taken_over = (during_takeover || keys.imported.is_some()).then_some(&text);
+    let path = config_path(keys, taken_over);
+    Some(RenderedFile::secret(path, text))
 }
 
 /// Returns the path of the encryption config, in a directory that the API server already mounts.
 /// The API server reads the file only at startup. During a key rotation each set of keys therefore
 /// gets its own path, which changes the manifest and restarts the pod.
-fn config_path(keys: &EncryptionKeys) -> String {
-    if keys.next.is_none() && keys.previous.is_none() {
+/// `taken_over` is the text of the file if a takeover or imported rules affect it.
+fn config_path(keys: &EncryptionKeys, taken_over: Option<&Secret>) -> String {
+    if keys.next.is_none() && keys.previous.is_none() && taken_over.is_none() {
         return pki_path("encryption.yaml");
     }
     let mut hash = Sha256::new();
@@ -58,6 +34,7 @@ fn config_path(keys: &EncryptionKeys) -> String {
         hash.update(key.as_ref().map_or("", |key| key.expose()));
         hash.update("\n");
     }
+    hash.update(taken_over.map_or("", Secret::expose));
     let digest = data_encoding::HEXLOWER.encode(&hash.finalize()[..8]);
     pki_path(&format!("encryption-{digest}.yaml"))
 }
@@ -67,6 +44,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn finishing_a_takeover_or_removing_imported_keys_changes_the_path() {
+        let document =
+            include_bytes!("../../../config/tests/documents/accepted/imported-encryption.yaml");
+        let imported = machine_config::parse_and_validate(document)
+            .unwrap()
+            .secrets
+            .unwrap()
+            .encryption;
+        let own = EncryptionKeys {
+            imported: None,
+            ..imported.clone()
+        };
+        let paths = [
+            (&imported, true),
+            (&imported, false),
+            (&own, true),
+            (&own, false),
+        ]
+        .map(|(keys, takeover)| encryption_config(keys, takeover).unwrap().path);
+        assert_eq!(std::collections::BTreeSet::from(paths).len(), 4);
+    }
+
+    #[test]
     fn active_key_is_listed_first_and_each_key_set_has_its_own_path() {
         let keys = |[key, next, previous]: [&str; 3]| {
             let some = |text: &str| (!text.is_empty()).then(|| Secret::new(text.to_owned()));
@@ -74,6 +74,7 @@ mod tests {
                 key: some(key),
                 next: some(next),
                 previous: some(previous),
+                imported: None,
             }
         };
         let mut paths = Vec::new();
@@ -84,7 +85,7 @@ mod tests {
             // The cluster's first key has been distributed but does not encrypt yet.
             (["", "A", ""], vec!["identity", "A"]),
         ] {
-            let file = encryption_config(&keys(configured)).unwrap();
+            let file = encryption_config(&keys(configured), false).unwrap();
             let lines = file.content.expose().lines().map(str::trim);
             let providers = lines.filter_map(|line| {
                 let identity = (line == "- identity: {}").then_some("identity");
@@ -101,6 +102,6 @@ mod tests {
             4,
             "each key set needs its own path, so that the API server pod changes"
         );
-        assert_eq!(encryption_config(&EncryptionKeys::default()), None);
+        assert_eq!(encryption_config(&EncryptionKeys::default(), false), None);
     }
 }

@@ -17,10 +17,6 @@ use crate::files::{self, FilePermissions};
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs, SecretsWrite};
 use crate::{cluster_file, command};
 
-/// The command that rewrites every Secret unchanged, so that the API server re-encrypts it with the
-/// current key.
-const REWRITE_SECRETS_COMMAND: &str = "kubectl get secrets -A -o json | kubectl replace -f -";
-
 pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<(), Failure> {
     let cluster_file = cluster_file::find_in_dir(&args.folder);
     let secrets_path = match (&args.secrets, &cluster_file) {
@@ -38,6 +34,13 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
             bundle.config.cluster_id() == id && bundle.config.role().is_control_plane()
         })
         .collect();
+    // `--back` stays available, to undo a step that the control planes refused during a takeover.
+    if !args.back {
+        let definition = cluster_file
+            .as_ref()
+            .and_then(|path| cluster_file::read_definition(path, &args.keys).ok());
+        super::takeover::check_no_takeover(definition.as_ref(), &control_planes, secrets)?;
+    }
     let mut secrets_flag = String::new();
     if args.secrets.is_some() {
         secrets_flag = command!(" --secrets {}", secrets_path.display());
@@ -81,16 +84,18 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
     if let Some(old) = &args.read_with {
         let keys = with_decryption_key(current, old, &args.keys)?;
         write_all(&keys)?;
+        let rewrite = keys.rewrite_command();
         // Drop `--wait`: a cluster that is about to be recovered will not settle.
         let apply = apply.replacen(" --wait", "", 1);
         crate::tell!(
             "the control planes will also decrypt Secrets with the encryption key from {}\nnext: \
-             {apply}\nthen, once the old etcd data is restored: {REWRITE_SECRETS_COMMAND}\nthen: \
+             {apply}\nthen, once the old etcd data is restored: {rewrite}\nthen: \
              {rotate_command} --rewritten",
             old.display()
         );
         return Ok(());
     }
+    let rewrite = current.rewrite_command();
     let (step, keys) = if args.back {
         match current.keys_before_last_rotation_step() {
             Some(keys) => (None, keys),
@@ -114,7 +119,7 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
         return Err(Failure::usage(
             "the final step removes the old encryption key: any Secret that has not been rewritten with the new key would become unreadable",
         )
-        .with_next_step(format!("{REWRITE_SECRETS_COMMAND}\n  then: {rotate_command} --rewritten")));
+        .with_next_step(format!("{rewrite}\n  then: {rotate_command} --rewritten")));
     }
     write_all(&keys)?;
     let (done, then) = match step {
@@ -129,11 +134,15 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
         // The cluster had no key before, so there is no old key to remove.
         Some(KeyRotationStep::UseNewKey) if keys.previous.is_none() => (
             "key rotation, final step: the control planes start encrypting Secrets with the key",
-            format!("\nthen: {REWRITE_SECRETS_COMMAND}"),
+            format!("\nthen: {rewrite}"),
         ),
         Some(KeyRotationStep::UseNewKey) => (
             "key rotation step 2 of 3: the control planes encrypt Secrets with the new key",
-            format!("\nthen: {REWRITE_SECRETS_COMMAND}\nthen: {rotate_command} --rewritten"),
+            format!("\nthen: {rewrite}\nthen: {rotate_command} --rewritten"),
+        ),
+        Some(KeyRotationStep::RemoveOldKey) if current.imported_keys().next().is_some() => (
+            "key rotation step 3 of 3: the control planes remove the old encryption key and the imported keys",
+            String::new(),
         ),
         Some(KeyRotationStep::RemoveOldKey) => (
             "key rotation step 3 of 3: the control planes remove the old encryption key",
@@ -153,13 +162,20 @@ fn configs_with_keys(control_planes: &[(PathBuf, ConfigBundle)]) -> impl Iterato
 }
 
 /// Returns the current keys plus the key from an older secrets file, which is added for decryption
-/// only.
+/// only. If the imported keys were retired, that file's imported keys are restored too.
 fn with_decryption_key(
     current: &EncryptionKeys,
     old: &Path,
     keys: &SecretsKeyArgs,
 ) -> Result<EncryptionKeys, Failure> {
     let stored = SecretsFile::read(old, keys)?.secrets.encryption;
+    let restores_imported =
+        current.imported_keys().next().is_none() && stored.imported_keys().next().is_some();
+    let imported = if restores_imported {
+        stored.imported
+    } else {
+        current.imported.clone()
+    };
     // A file saved before the final step of a rotation has both keys. The key that is needed is the
     // one that the step removed.
     let Some(key) = stored.previous.or(stored.key) else {
@@ -172,6 +188,12 @@ fn with_decryption_key(
         .all_decryption_keys()
         .any(|existing| *existing == key)
     {
+        if restores_imported {
+            return Ok(EncryptionKeys {
+                imported,
+                ..current.clone()
+            });
+        }
         return Err(Failure::usage(format!(
             "nothing to add: the control planes already decrypt Secrets with the encryption key from {}",
             old.display()
@@ -185,6 +207,7 @@ fn with_decryption_key(
     }
     Ok(EncryptionKeys {
         previous: Some(key),
+        imported,
         ..current.clone()
     })
 }

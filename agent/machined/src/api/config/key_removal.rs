@@ -8,8 +8,6 @@ use crate::api::{NodeControl, convert};
 /// The maximum number of Secrets named in the error message.
 const MAX_SECRETS_NAMED: usize = 3;
 
-const REENCRYPT_HINT: &str = "re-encrypt all Secrets with kubectl get secrets -A -o json | kubectl replace -f - and then retry";
-
 /// Rejects a config that removes an encryption key while any Secret can be decrypted only with that
 /// key.
 pub(super) async fn check_encryption_key_removal(
@@ -21,12 +19,28 @@ pub(super) async fn check_encryption_key_removal(
     let (Some(old_keys), Some(new_keys)) = (old.and_then(secrets), secrets(new)) else {
         return Ok(());
     };
-    let removes_key = old_keys
-        .all_decryption_keys()
-        .any(|key| new_keys.all_decryption_keys().all(|own| own != key));
+    let [old_rules, new_rules] = [&old_keys, &new_keys].map(|keys| keys.api_server_rules(false));
+    let removes_key = !old_rules.keys_removed_in(&new_rules).is_empty();
     if !removes_key || !new_keys.can_decrypt_writes_of(&old_keys) {
         return Ok(());
     }
+    let field = if old_keys.imported == new_keys.imported {
+        "previousEncryptionKey"
+    } else {
+        "importedEncryption"
+    };
+    let objects = old_keys
+        .other_resources()
+        .next()
+        .map_or("Secrets", |_| "objects");
+    let hint = if old.is_some_and(|old| old.config.takeover().is_some()) {
+        "keep all encryption keys until the takeover is finished".to_owned()
+    } else {
+        format!(
+            "re-encrypt all {objects} with {} and then retry",
+            old_keys.rewrite_command()
+        )
+    };
     let unreadable = control.secrets_unreadable_with(new_keys).await;
     let message = match unreadable.as_deref() {
         Ok([]) => return Ok(()),
@@ -37,7 +51,7 @@ pub(super) async fn check_encryption_key_removal(
                 more => format!(" and {more} more"),
             };
             format!(
-                "cannot remove an encryption key that these Secrets are still encrypted with: {named}{more}"
+                "cannot remove an encryption key that these {objects} are still encrypted with: {named}{more}"
             )
         }
         Err(why) => {
@@ -45,17 +59,13 @@ pub(super) async fn check_encryption_key_removal(
                 "cannot check whether Secrets are still encrypted with the key that would be removed: {why}"
             );
             return Err(convert::config_field_conflict_status(
-                "previousEncryptionKey",
+                field,
                 message,
                 "keep the previous Secret encryption key in the config until etcd responds",
             ));
         }
     };
-    Err(convert::config_field_conflict_status(
-        "previousEncryptionKey",
-        message,
-        REENCRYPT_HINT,
-    ))
+    Err(convert::config_field_conflict_status(field, message, &hint))
 }
 
 #[cfg(test)]

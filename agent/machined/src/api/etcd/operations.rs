@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use machine_node::etcd::cluster::filter_undecryptable;
+use machine_node::etcd::cluster::{filter_undecryptable, secrets_key_prefix};
 use machine_node::ledger::Ledger;
 use machine_plan::etcd::maintenance_lock::LockPurpose;
 use machine_plan::etcd::membership::{
@@ -211,7 +211,8 @@ async fn missing_key_problem(
         return None;
     }
     let keys = &entry.bundle.secrets.as_ref()?.encryption;
-    let undecryptable = filter_undecryptable(&encrypted, keys);
+    let undecryptable =
+        filter_undecryptable(&encrypted, keys, &secrets_key_prefix(&entry.bundle.config));
     let secretbox = |one: &&EncryptedValue| {
         one.value
             .starts_with(ENCRYPTED_ETCD_VALUE_PREFIX.as_bytes())

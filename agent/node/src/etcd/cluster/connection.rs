@@ -30,18 +30,7 @@ impl EtcdClient {
     pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, EtcdError> {
         let connected = async {
             let stream = self.connect_tls(ip, b"h2").await?;
-            let once = Mutex::new(Some(TokioIo::new(stream)));
-            let connector = tower::service_fn(move |_: http::Uri| {
-                let stream = once.lock().ok().and_then(|mut once| once.take());
-                async move { stream.ok_or_else(|| std::io::Error::other("closed")) }
-            });
-            let channel = Endpoint::from_static("http://etcd")
-                .connect_with_connector(connector)
-                .await
-                .map_err(EtcdError::Transport)?;
-            let channel = etcd_client::Channel::Tonic(channel);
-            let client = Client::from_channel(channel, None).await;
-            client.map(Box::new).map_err(EtcdError::from)
+            client_from_stream(stream).await
         };
         let result = tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(connected)).await;
         let result = result.unwrap_or_else(|_| {
@@ -50,6 +39,33 @@ impl EtcdClient {
             })
         });
         result.map_err(|e| EtcdError::at_member(ip, e))
+    }
+
+    /// Connects to the first endpoint of an external etcd that accepts a connection.
+    pub(super) async fn connect_external(
+        &self,
+        endpoints: &[machine_config::Endpoint],
+    ) -> Result<Box<Client>, EtcdError> {
+        let connector = TlsConnector::from(self.tls_config(b"h2")?);
+        let mut failures = Vec::new();
+        for endpoint in endpoints {
+            let connected = async {
+                let name = ServerName::try_from(endpoint.host().to_owned())
+                    .map_err(std::io::Error::other)?;
+                let tcp = TcpStream::connect((endpoint.host(), endpoint.port())).await?;
+                tcp.set_nodelay(true)?;
+                let stream = connector.connect(name, tcp).await?;
+                client_from_stream(stream).await
+            };
+            match tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(connected)).await {
+                Ok(Ok(client)) => return Ok(client),
+                Ok(Err(error)) => failures.push(format!("{endpoint}: {error}")),
+                Err(_) => failures.push(format!("{endpoint}: the connection timed out")),
+            }
+        }
+        Err(EtcdError::NoMemberResponds {
+            why: failures.join("; "),
+        })
     }
 
     /// Connects to a member's client port with the ALPN protocol `protocol`, without a timeout.
@@ -117,6 +133,21 @@ impl EtcdClient {
         config.alpn_protocols = vec![protocol.to_vec()];
         Ok(Arc::new(config))
     }
+}
+
+async fn client_from_stream(stream: TlsStream<TcpStream>) -> Result<Box<Client>, EtcdError> {
+    let once = Mutex::new(Some(TokioIo::new(stream)));
+    let connector = tower::service_fn(move |_: http::Uri| {
+        let stream = once.lock().ok().and_then(|mut once| once.take());
+        async move { stream.ok_or_else(|| std::io::Error::other("closed")) }
+    });
+    let channel = Endpoint::from_static("http://etcd")
+        .connect_with_connector(connector)
+        .await
+        .map_err(EtcdError::Transport)?;
+    let channel = etcd_client::Channel::Tonic(channel);
+    let client = Client::from_channel(channel, None).await;
+    client.map(Box::new).map_err(EtcdError::from)
 }
 
 /// Runs an etcd request with [`MEMBER_TIMEOUT`].

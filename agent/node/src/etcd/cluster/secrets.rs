@@ -1,27 +1,21 @@
-//! Finds the Kubernetes Secrets in etcd that a given set of encryption keys cannot decrypt.
+//! Finds the Secrets and other objects in etcd that a given set of encryption keys cannot decrypt.
+
+mod decrypt;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crypto_secretbox::aead::Aead;
-use crypto_secretbox::{KeyInit, Nonce, XSalsa20Poly1305};
-use data_encoding::BASE64;
 use etcd_client::{Client, GetOptions};
 use futures_util::{StreamExt, TryStreamExt};
-use machine_config::{EncryptionKeys, MachineConfig};
+use machine_config::{EncryptionKeys, Endpoint, MachineConfig};
 use machine_plan::etcd::snapshot::EncryptedValue;
-use machine_plan::render::ENCRYPTED_ETCD_VALUE_PREFIX;
+use tokio::time::Instant;
 
 use super::EtcdClient;
 use super::connection::with_timeout;
 use crate::etcd::EtcdError;
-
-/// The prefix that the API server writes before the key name in an encrypted value.
-const SECRETBOX_PREFIX: &[u8] = b"k8s:enc:secretbox:v1:";
-
-/// The length in bytes of the nonce that precedes the ciphertext.
-const NONCE_LEN: usize = 24;
+use decrypt::is_readable;
 
 /// How many Secrets are read concurrently. Each can be up to a megabyte.
 const CONCURRENT_READS: usize = 8;
@@ -45,70 +39,110 @@ pub fn secrets_key_prefix(config: &MachineConfig) -> String {
     format!("/{}/secrets/", prefix.trim_matches('/'))
 }
 
+/// The part of etcd's data that may be encrypted.
+#[derive(Debug, Clone, Copy)]
+pub struct ScanRange<'a> {
+    secrets_prefix: &'a str,
+    prefix: &'a str,
+}
+
+impl<'a> ScanRange<'a> {
+    /// Covers the Secrets, or all objects if the `current` keys apply to other resources too.
+    pub fn new(secrets_prefix: &'a str, current: &EncryptionKeys) -> Self {
+        let all = secrets_prefix
+            .strip_suffix("secrets/")
+            .filter(|_| current.other_resources().next().is_some());
+        Self {
+            secrets_prefix,
+            prefix: all.unwrap_or(secrets_prefix),
+        }
+    }
+}
+
 impl EtcdClient {
-    /// Lists the Secrets under `prefix` that none of `keys` can decrypt, as `namespace/name`.
+    /// Lists the objects in `range` that none of `keys` can decrypt: Secrets as `namespace/name`,
+    /// and other objects by their etcd key.
     pub async fn undecryptable_secrets(
         &self,
         keys: &EncryptionKeys,
         addresses: &BTreeSet<IpAddr>,
-        prefix: &str,
+        range: ScanRange<'_>,
     ) -> Result<Vec<String>, EtcdError> {
-        let keys: Vec<_> = keys
-            .all_decryption_keys()
-            .filter_map(|key| cipher_for_key(key.expose()))
-            .collect();
-        let all = async {
-            let client = self.connect_to_voter(addresses).await?.client;
-            let names = list_keys(&mut client.clone(), prefix).await?;
-            let read = names.into_iter().map(|name| {
-                let (mut client, keys) = (client.clone(), &keys);
-                async move {
-                    let response = with_timeout(client.get(name.clone(), None)).await?;
-                    // Ignore a Secret that was deleted after it was listed.
-                    let unreadable = response
-                        .kvs()
-                        .first()
-                        .is_some_and(|kv| !can_decrypt(kv.value(), keys));
-                    Ok::<_, EtcdError>(unreadable.then_some(name))
-                }
-            });
-            let read = futures_util::stream::iter(read).buffered(CONCURRENT_READS);
-            let unreadable: Vec<_> = read
-                .try_filter_map(async |unreadable| Ok(unreadable))
-                .try_collect()
-                .await?;
-            let short = |name: &Vec<u8>| {
-                let name = String::from_utf8_lossy(name);
-                name.strip_prefix(prefix).unwrap_or(&name).to_owned()
-            };
-            Ok(unreadable.iter().map(short).collect())
-        };
-        let result = tokio::time::timeout(SCAN_TIMEOUT, all).await;
-        result.unwrap_or_else(|_| {
-            Err(EtcdError::SecretScanTimeout {
-                seconds: SCAN_TIMEOUT.as_secs(),
-            })
-        })
+        let deadline = Instant::now() + SCAN_TIMEOUT;
+        let client = self.connect_to_voter(addresses).await?.client;
+        scan(client, keys, range, deadline).await
+    }
+
+    /// Like [`Self::undecryptable_secrets`], for an external etcd.
+    pub async fn undecryptable_external_secrets(
+        &self,
+        keys: &EncryptionKeys,
+        endpoints: &[Endpoint],
+        range: ScanRange<'_>,
+    ) -> Result<Vec<String>, EtcdError> {
+        let deadline = Instant::now() + SCAN_TIMEOUT;
+        let client = self.connect_external(endpoints).await?;
+        scan(client, keys, range, deadline).await
     }
 }
 
-/// Returns the Secrets from an etcd database file that an API server with `keys` could not read.
-/// The API server matches the key name before it tries to decrypt.
+async fn scan(
+    client: Box<Client>,
+    keys: &EncryptionKeys,
+    range: ScanRange<'_>,
+    deadline: Instant,
+) -> Result<Vec<String>, EtcdError> {
+    let (rules, prefix) = (keys.api_server_rules(false), range.secrets_prefix);
+    let all = async {
+        let names = list_keys(&mut client.clone(), range.prefix).await?;
+        let read = names.into_iter().map(|name| {
+            let (mut client, rules) = (client.clone(), &rules);
+            async move {
+                let response = with_timeout(client.get(name.clone(), None)).await?;
+                // Ignore a Secret that was deleted after it was listed.
+                let unreadable = response
+                    .kvs()
+                    .first()
+                    .is_some_and(|kv| !is_readable(rules, prefix, kv.key(), kv.value()));
+                Ok::<_, EtcdError>(unreadable.then_some(name))
+            }
+        });
+        let read = futures_util::stream::iter(read).buffered(CONCURRENT_READS);
+        let unreadable: Vec<_> = read
+            .try_filter_map(async |unreadable| Ok(unreadable))
+            .try_collect()
+            .await?;
+        let short = |name: &Vec<u8>| {
+            let name = String::from_utf8_lossy(name);
+            name.strip_prefix(prefix).unwrap_or(&name).to_owned()
+        };
+        Ok(unreadable.iter().map(short).collect())
+    };
+    let result = tokio::time::timeout_at(deadline, all).await;
+    result.unwrap_or_else(|_| {
+        Err(EtcdError::SecretScanTimeout {
+            seconds: SCAN_TIMEOUT.as_secs(),
+        })
+    })
+}
+
+/// Returns the values from an etcd database file that an API server with `keys` could not read.
 pub fn filter_undecryptable<'a>(
     data: &'a [EncryptedValue],
     keys: &EncryptionKeys,
+    secrets_prefix: &str,
 ) -> Vec<&'a EncryptedValue> {
-    let keys: Vec<_> = keys
-        .all_decryption_keys()
-        .filter_map(|key| cipher_for_key(key.expose()))
-        .collect();
-    let read = |secret: &&EncryptedValue| {
-        secret
-            .value
-            .starts_with(ENCRYPTED_ETCD_VALUE_PREFIX.as_bytes())
-            && can_decrypt(&secret.value, &keys)
+    let rules = keys.api_server_rules(false);
+    let is_unreadable = |one: &&EncryptedValue| {
+        let prefix = if one.name.starts_with('/') {
+            ""
+        } else {
+            secrets_prefix
+        };
+        let etcd_key = format!("{prefix}{}", one.name);
+        !is_readable(&rules, secrets_prefix, etcd_key.as_bytes(), &one.value)
     };
-    data.iter().filter(|secret| !read(secret)).collect()
+    data.iter().filter(is_unreadable).collect()
 }
 
 async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, EtcdError> {
@@ -132,47 +166,22 @@ async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, Et
     }
 }
 
-fn cipher_for_key(key: &str) -> Option<XSalsa20Poly1305> {
-    let key = BASE64.decode(key.trim().as_bytes()).ok()?;
-    XSalsa20Poly1305::new_from_slice(&key).ok()
-}
-
-/// Whether one of `keys` decrypts the value. An unencrypted value is always readable.
-fn can_decrypt(value: &[u8], keys: &[XSalsa20Poly1305]) -> bool {
-    let Some(named) = value.strip_prefix(SECRETBOX_PREFIX) else {
-        return true;
-    };
-    let ciphertext = named.splitn(2, |byte| *byte == b':').nth(1);
-    let Some((nonce, ciphertext)) =
-        ciphertext.and_then(|ciphertext| ciphertext.split_at_checked(NONCE_LEN))
-    else {
-        return false;
-    };
-    let nonce = Nonce::from_slice(nonce);
-    keys.iter()
-        .any(|key| key.decrypt(nonce, ciphertext).is_ok())
-}
-
 #[cfg(test)]
 mod tests {
+    use crypto_secretbox::aead::Aead;
+    use crypto_secretbox::{KeyInit, Nonce, XSalsa20Poly1305};
+    use data_encoding::BASE64;
+
     use super::*;
+
+    const SECRETBOX_PREFIX: &[u8] = b"k8s:enc:secretbox:v1:";
 
     #[test]
     fn encrypted_secret_is_decryptable_only_with_matching_key_key_name_and_provider() {
-        let key = |byte: u8| cipher_for_key(&BASE64.encode(&[byte; 32])).unwrap();
-        let nonce = [7; NONCE_LEN];
+        let key = |byte: u8| XSalsa20Poly1305::new_from_slice(&[byte; 32]).unwrap();
+        let nonce = [7; 24];
         let sealed = key(1).encrypt(Nonce::from_slice(&nonce), b"k8s\0..".as_slice());
         let value = [SECRETBOX_PREFIX, b"key1:", &nonce, &sealed.unwrap()].concat();
-        assert!(can_decrypt(&value, &[key(1)]));
-        assert!(can_decrypt(&value, &[key(2), key(1)]));
-        assert!(!can_decrypt(&value, &[key(2)]));
-        assert!(!can_decrypt(&value, &[]));
-        assert!(!can_decrypt(
-            &value[..SECRETBOX_PREFIX.len() + 9],
-            &[key(1)]
-        ));
-        assert!(can_decrypt(b"k8s\0plain", &[]));
-
         let secret = |name: &str, value: Vec<u8>| EncryptedValue {
             name: name.to_owned(),
             value,
@@ -195,7 +204,7 @@ mod tests {
             ..EncryptionKeys::default()
         };
         let unreadable = |byte| {
-            filter_undecryptable(&data, &keys(byte))
+            filter_undecryptable(&data, &keys(byte), "/registry/secrets/")
                 .iter()
                 .map(|one| &*one.name)
                 .collect::<Vec<_>>()

@@ -59,8 +59,11 @@ pub fn sample_encrypted_values(
     } {
         oldest = !oldest;
         let key = String::from_utf8_lossy(&key);
+        // The etcd key must be recoverable from the name, because AES-GCM authenticates it. A
+        // namespace or a custom resource may also be called `secrets`.
         let name = key
             .split_once(SECRETS_KEY_SEGMENT)
+            .filter(|(prefix, _)| prefix.matches('/').count() <= 1)
             .map_or(&*key, |(_, name)| name);
         let Some(rest) = budget.checked_sub(length + name.len()) else {
             continue;

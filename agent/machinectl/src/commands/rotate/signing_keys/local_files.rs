@@ -14,6 +14,7 @@ use machine_pki::Secret;
 
 use crate::args::RotationFileArgs;
 use crate::commands::generate::checks;
+use crate::commands::rotate::takeover::check_no_takeover;
 use crate::documents::{ConfigDocument, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
@@ -91,6 +92,11 @@ impl<'a> RotationFiles<'a> {
             current,
             definition,
         };
+        check_no_takeover(
+            files.definition.as_ref(),
+            &files.configs,
+            files.current_secrets(),
+        )?;
         files.check_next_secrets()?;
         Ok(files)
     }

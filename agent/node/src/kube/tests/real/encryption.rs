@@ -2,7 +2,7 @@
 
 use machine_config::generate::replace_encryption_keys_in_yaml;
 
-use crate::etcd::cluster::EtcdClient;
+use crate::etcd::cluster::{EtcdClient, ScanRange};
 use crate::testing::Scratch;
 use crate::testing::control_plane::{ControlPlane, stdout_of};
 
@@ -30,9 +30,10 @@ async fn secrets_stay_readable_at_every_step_of_encryption_key_rotation() {
             let pki = cluster.path("/etc/kubernetes/pki/etcd");
             let at = std::collections::BTreeSet::from([cluster.address]);
             let next_keys = keys.next_rotation_step().unwrap().1;
+            let range = ScanRange::new("/registry/secrets/", &keys);
             let unreadable = async || {
                 EtcdClient::new(&pki)
-                    .undecryptable_secrets(&next_keys, &at, "/registry/secrets/")
+                    .undecryptable_secrets(&next_keys, &at, range)
                     .await
             };
             let old = ["default/of-step-0", "default/of-step-1"];
