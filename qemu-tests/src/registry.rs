@@ -40,11 +40,21 @@ pub fn peer_script(script: &str) -> PathBuf {
 impl Registry {
     /// Starts a registry with container images built from the node image's binaries.
     pub fn with_node_binaries(home: &Path, image: &Image) -> anyhow::Result<Self> {
+        let address = (Ipv4Addr::LOCALHOST, crate::vm::free_port()?);
+        Self::with_node_binaries_at(address.into(), home, image)
+    }
+
+    /// Like [`Self::with_node_binaries`], on an address that includes the loopback interface.
+    pub fn with_node_binaries_at(
+        address: SocketAddr,
+        home: &Path,
+        image: &Image,
+    ) -> anyhow::Result<Self> {
         let kubernetes = std::env::var("KUBERNETES_BINARIES")
             .context("KUBERNETES_BINARIES is not set: run the tests with `just`")?;
         let folder = image.folder().display().to_string();
         let store = home.join("registry").display().to_string();
-        Self::filled_by(home, "images.sh", &[&folder, &kubernetes, &store])
+        Self::filled_at(address, home, "images.sh", &[&folder, &kubernetes, &store])
     }
 
     /// Starts a registry with the images of real add-ons, and writes their manifests to `home`.

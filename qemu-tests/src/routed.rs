@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde_json::{Value, json};
 
-pub use self::network::OUTSIDE_ADDRESS;
+pub use self::network::{OUTSIDE_ADDRESS, enter as enter_routed_network};
 use crate::qmp::Channel;
 use crate::vm::Resume;
 use crate::{

@@ -2,12 +2,9 @@
 //! kubeadm. `node-double` mocks systemd and the kubelet, and a load balancer serves the cluster
 //! endpoint.
 
-use std::path::Path;
-
 use super::net::Net;
 use super::node::Node;
 use super::programs::{Balancer, NodeBinaries};
-use crate::command::{CommandOutput, run};
 use crate::vm::TestDir;
 
 /// Running machines without the agent. The network is the last field, so that it is dropped last.
@@ -39,18 +36,6 @@ impl AgentlessCluster {
             shop,
             net,
         })
-    }
-
-    /// Runs a command on a machine and waits for it to finish.
-    pub fn run(&self, node: &Node, args: &[&str], seconds: u64) -> anyhow::Result<CommandOutput> {
-        let prefix = node.exec_prefix()?;
-        let prefix: Vec<_> = prefix.iter().map(String::as_str).collect();
-        run(
-            Path::new(prefix[0]),
-            &[&prefix[1..], args].concat(),
-            &[],
-            seconds,
-        )
     }
 
     /// Powers off the machines and removes their files after a successful run.

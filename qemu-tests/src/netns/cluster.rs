@@ -1,5 +1,7 @@
 //! A cluster of namespace machines behind a load balancer or a virtual IP.
 
+mod unmanaged;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -59,7 +59,8 @@ impl LocalEtcdctl<'_> {
         Ok(self.run_with(pki, &["get", "any"], deadline)?.code == 0)
     }
 
-    fn run(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<CommandOutput> {
+    /// Runs etcdctl, and returns its output whatever the exit code is.
+    pub fn run(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<CommandOutput> {
         self.run_with(&self.0.path(PKI)?, args, deadline)
     }
 

@@ -11,6 +11,7 @@ use anyhow::{Context, bail, ensure};
 
 use super::net::{Net, namespace_path};
 use super::programs::NodeBinaries;
+use crate::command::run;
 use crate::deadline::Deadline;
 use crate::put;
 use crate::serial::Serial;
@@ -240,6 +241,23 @@ impl Node {
             power.init_pid
         );
         Ok(words.split(' ').map(str::to_owned).collect())
+    }
+
+    /// Runs a shell script on the machine and returns its output. Programs in `/stand-in` take
+    /// precedence.
+    pub fn sh(&self, script: &str, seconds: u64) -> anyhow::Result<String> {
+        let prefix = self.exec_prefix()?;
+        let mut args: Vec<_> = prefix[1..].iter().map(String::as_str).collect();
+        let path = "PATH=/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin";
+        args.extend(["env", "-i", path, "HOME=/tmp", "sh", "-ec", script]);
+        let output = run(Path::new(&prefix[0]), &args, &[], seconds)?;
+        ensure!(
+            output.code == 0,
+            "`{script}` failed on {}: {}",
+            self.name,
+            output.stderr
+        );
+        Ok(output.stdout)
     }
 
     /// Returns the command prefix that runs a program in the machine's network namespace only.

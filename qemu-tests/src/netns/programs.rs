@@ -1,5 +1,6 @@
 //! The binaries that run on namespace nodes, and the load balancer in front of the nodes.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -76,9 +77,15 @@ impl Balancer {
             .args(Net::operator_prefix())
             .arg(&programs.double)
             .args(["balance", ENDPOINT, "6443,50000", &to.join(",")])
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(Stdio::null());
         Ok(Self(command.spawn().context("start the load balancer")?))
+    }
+
+    pub(super) fn set_enabled(&mut self, address: &str, enabled: bool) -> anyhow::Result<()> {
+        let commands = self.0.stdin.as_mut().context("stdin is not piped")?;
+        let command = if enabled { "enable" } else { "disable" };
+        Ok(writeln!(commands, "{command} {address}")?)
     }
 }
 

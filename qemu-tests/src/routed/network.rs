@@ -22,7 +22,7 @@ pub(super) fn subnet_of(address: &str) -> &str {
 
 /// Moves the calling thread, and all threads and processes that it starts later, into a new network
 /// namespace without a route to other hosts. The namespace has a tap device named after each node.
-pub(super) fn enter(nodes: &[RoutedNode]) -> anyhow::Result<()> {
+pub fn enter(nodes: &[RoutedNode]) -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET).context("create a network namespace, which needs root")?;
     let mut script = format!("ip link set lo up; ip address add {OUTSIDE_ADDRESS} dev lo\n");
     for (index, subnet) in SUBNETS.iter().enumerate() {

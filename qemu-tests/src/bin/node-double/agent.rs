@@ -19,9 +19,13 @@ pub(crate) const AGENT_PROGRAM: &str = "/opt/machined";
 const LOG: &str = "/var/log/machined.log";
 const CREDENTIALS: &str = "/run/credentials";
 
+/// Returns `false` on a machine for kubeadm, which has no agent.
+pub(crate) fn is_installed() -> bool {
+    Path::new(AGENT_PROGRAM).exists()
+}
+
 pub(crate) async fn supervise(units: Units) -> anyhow::Result<()> {
-    // A machine for kubeadm has no agent.
-    if !Path::new(AGENT_PROGRAM).exists() {
+    if !is_installed() {
         return std::future::pending().await;
     }
     loop {

@@ -24,6 +24,8 @@ const READINESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A control plane machine.
 struct Server {
     ip: IpAddr,
+    /// A disabled server gets no checks and no new connections.
+    disabled: AtomicBool,
     ready: AtomicBool,
     /// The number of this server's last successful check, counted across all servers, or 0.
     last_passed: AtomicUsize,
@@ -31,9 +33,10 @@ struct Server {
 
 impl Server {
     fn new(ip: IpAddr) -> Self {
-        let (ready, last_passed) = Default::default();
+        let (disabled, ready, last_passed) = Default::default();
         Self {
             ip,
+            disabled,
             ready,
             last_passed,
         }
@@ -59,6 +62,8 @@ pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::
     for index in 0..to.len() {
         tokio::spawn(poll_readiness(Arc::clone(&to), index));
     }
+    let servers = Arc::clone(&to);
+    std::thread::spawn(move || handle_commands(&servers));
     let mut tasks = Vec::new();
     for port in ports.split(',') {
         let port: u16 = port.parse().context("invalid port")?;
@@ -70,6 +75,18 @@ pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::
         task.await??;
     }
     Ok(std::process::ExitCode::SUCCESS)
+}
+
+/// Reads the commands `enable ADDRESS` and `disable ADDRESS` from standard input.
+fn handle_commands(servers: &[Server]) {
+    for line in std::io::stdin().lines().map_while(Result::ok) {
+        let (command, ip) = line.split_once(' ').unwrap_or_default();
+        for server in servers.iter().filter(|server| ip.parse() == Ok(server.ip)) {
+            server
+                .disabled
+                .store(command == "disable", Ordering::Relaxed);
+        }
+    }
 }
 
 async fn accept(listener: TcpListener, port: u16, to: Arc<[Server]>) -> anyhow::Result<()> {
@@ -86,6 +103,11 @@ async fn poll_readiness(to: Arc<[Server]>, index: usize) {
     let server = &to[index];
     let url = format!("https://{}/readyz", SocketAddr::new(server.ip, 6443));
     loop {
+        if server.disabled.load(Ordering::Relaxed) {
+            server.record_check(false);
+            tokio::time::sleep(READINESS_INTERVAL).await;
+            continue;
+        }
         let curl = tokio::process::Command::new("curl")
             .args(["--silent", "--insecure", "--fail", "--max-time", "1"])
             .args(["--output", "/dev/null", &url])
@@ -103,7 +125,10 @@ async fn poll_readiness(to: Arc<[Server]>, index: usize) {
 /// can miss a check, while a server that has just started would answer 403 to everyone.
 fn candidates(all: &[Server], turn: usize) -> Vec<IpAddr> {
     let ready = |server: &&Server| server.ready.load(Ordering::Relaxed);
-    let mut to: Vec<_> = all.iter().filter(ready).collect();
+    let all = all
+        .iter()
+        .filter(|server| !server.disabled.load(Ordering::Relaxed));
+    let mut to: Vec<_> = all.clone().filter(ready).collect();
     let none_ready = to.is_empty();
     if none_ready {
         to.extend(all);

@@ -150,7 +150,7 @@ fn spawn(spec: &PodSpec, log: File) -> anyhow::Result<Child> {
         .args(words)
         .env_clear()
         // kubeadm's manifests name binaries without a path, and rely on the container image's PATH.
-        .env("PATH", "/opt/kubernetes:/usr/sbin:/usr/bin")
+        .env("PATH", "/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

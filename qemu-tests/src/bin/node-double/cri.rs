@@ -22,8 +22,8 @@ const CONTAINER_RUNNING: i32 = 1;
 const CONTAINER_EXITED: i32 = 2;
 
 pub(crate) async fn serve(pods: Pods) -> anyhow::Result<()> {
-    // On a machine for kubeadm, the benchmark creates the socket.
-    if !std::path::Path::new(crate::agent::AGENT_PROGRAM).exists() {
+    // On a machine for kubeadm, the test creates the socket.
+    if !crate::agent::is_installed() {
         return std::future::pending().await;
     }
     std::fs::create_dir_all("/run/containerd")?;

@@ -9,8 +9,8 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use crate::http::KubectlProxy;
-use crate::image;
 use crate::units::Units;
+use crate::{agent, image, mirror_pods};
 
 const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
@@ -92,7 +92,11 @@ async fn sync_node(
         node.renew_lease(proxy).await?;
         *last = Some((Instant::now(), ready));
     }
-    Node::sync_pods(proxy, &pods).await
+    Node::sync_pods(proxy, &pods).await?;
+    if code == 200 && !agent::is_installed() {
+        mirror_pods::sync(proxy, &node.name, &pods).await?;
+    }
+    Ok(())
 }
 
 /// Writes the kubeconfig as a worker's kubelet does: from the bootstrap kubeconfig and its own
@@ -114,8 +118,8 @@ struct Node {
     taints: Vec<Value>,
 }
 
-/// In tests that simulate OS images, returns the version of the kubelet binary that these
-/// environment variables select. The result is cached until the next boot.
+/// On machines for kubeadm and with simulated OS images, returns the version of the kubelet that
+/// these environment variables select. The result is cached until the next boot.
 fn version(variables: &str) -> &'static str {
     static VERSION: OnceLock<String> = OnceLock::new();
     VERSION.get_or_init(|| {
@@ -123,9 +127,14 @@ fn version(variables: &str) -> &'static str {
             "kubelet",
             variables,
             "KUBELET_PROGRAMS",
-            "/usr/lib/kubernetes/bin",
+            if agent::is_installed() {
+                "/usr/lib/kubernetes/bin"
+            } else {
+                "/stand-in"
+            },
         );
-        let value = Path::new("/var/slots").exists().then(|| {
+        let has_version = Path::new("/var/slots").exists() || !agent::is_installed();
+        let value = has_version.then(|| {
             std::process::Command::new(program)
                 .arg("--version")
                 .output()
@@ -198,6 +207,11 @@ impl Node {
         } else {
             "network plugin is not ready: cni config uninitialized"
         };
+        let os = if agent::is_installed() {
+            "machined OS"
+        } else {
+            "Debian GNU/Linux"
+        };
         let resources =
             json!({ "cpu": "2", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi" });
         json!({
@@ -211,7 +225,7 @@ impl Node {
                 condition("PIDPressure", false, "enough"),
                 condition("Ready", ready, message),
             ],
-            "nodeInfo": { "osImage": "machined OS", "kubeletVersion": self.version },
+            "nodeInfo": { "osImage": os, "kubeletVersion": self.version },
             "capacity": resources,
             "allocatable": resources,
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } },
