@@ -1,0 +1,112 @@
+//! A client that keeps creating and reading Secrets through the load balancer, without retries.
+
+use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::Context;
+use qemu_tests::netns::Net;
+use serde_json::json;
+
+use crate::scenario::Scenario;
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Writer {
+    /// Dropping the sender stops the thread.
+    running: Sender<()>,
+    thread: JoinHandle<anyhow::Result<Results>>,
+}
+
+#[derive(Default)]
+struct Results {
+    /// The names of the created Secrets. Each Secret's value is its name.
+    acknowledged: Vec<String>,
+    failures: Vec<String>,
+}
+
+impl Writer {
+    /// Starts writing, with a token that an old API server has issued.
+    pub fn start(test: &Scenario) -> anyhow::Result<Self> {
+        let url = format!(
+            "https://{}:6443/api/v1/namespaces/shop/secrets",
+            test.endpoint
+        );
+        let (ca, token) = (test.path("../old/pki/ca.crt"), test.read("../bound-token")?);
+        let request = move |results: &mut Results, args: &[&str]| {
+            let output = Command::new("curl")
+                .args([
+                    "-sS",
+                    "--noproxy",
+                    "*",
+                    "--fail-with-body",
+                    "--max-time",
+                    "30",
+                ])
+                .args(["--oauth2-bearer", token.trim(), "--cacert"])
+                .arg(&ca)
+                .args(args)
+                .output()?;
+            if !output.status.success() {
+                let text = [output.stderr, output.stdout].concat();
+                let failure = format!(
+                    "{} {args:?}: {}",
+                    jiff::Timestamp::now(),
+                    String::from_utf8_lossy(&text)
+                );
+                eprintln!("FAILED request at {failure}");
+                results.failures.push(failure);
+            }
+            anyhow::Ok(output.status.success())
+        };
+        let (running, stopped) = channel();
+        let thread = std::thread::spawn(move || {
+            Net::enter_operator_namespace()?;
+            let (mut results, mut count) = (Results::default(), 0);
+            while stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                count += 1;
+                let name = format!("write-{count}");
+                let secret =
+                    json!({ "metadata": { "name": name }, "stringData": { "value": name } });
+                if request(&mut results, &[&url, "--json", &secret.to_string()])? {
+                    // The load balancer sends this request to the next API server.
+                    request(&mut results, &[&format!("{url}/{name}")])?;
+                    results.acknowledged.push(name);
+                }
+            }
+            Ok(results)
+        });
+        Ok(Self { running, thread })
+    }
+
+    /// Checks that no request has failed, and that every acknowledged write can be read.
+    pub fn stop_and_check(self, test: &mut Scenario) -> anyhow::Result<()> {
+        test.step("check the continuous writes");
+        drop(self.running);
+        let Results {
+            mut acknowledged,
+            failures,
+        } = self.thread.join().ok().context("the writer panicked")??;
+        let summary = format!(
+            "{} writes acknowledged, {} requests failed",
+            acknowledged.len(),
+            failures.len()
+        );
+        eprintln!("{summary}");
+        test.check(
+            acknowledged.len() > 100 && failures.is_empty(),
+            format!("{summary}; first failure: {:?}", failures.first()),
+        );
+        let values = test.sh("kubectl -n shop get secrets -o 'jsonpath={.items[*].data.value}'")?;
+        for value in values.split_whitespace() {
+            let value = data_encoding::BASE64.decode(value.as_bytes())?;
+            acknowledged.retain(|name| name.as_bytes() != value);
+        }
+        test.check(
+            acknowledged.is_empty(),
+            format!("lost writes: {acknowledged:?}"),
+        );
+        Ok(())
+    }
+}
