@@ -23,7 +23,11 @@ pub fn rotate_encryption_key(test: &mut Scenario) -> anyhow::Result<()> {
         !test.read("secrets.yaml")?.contains(ENCRYPTION_KEY),
         "secrets.yaml still has the imported key"
     );
-    let lacks_key = format!("! grep -rlF {ENCRYPTION_KEY} /etc/kubernetes");
+    // Superseded files remain until the next reboot, so check the file that the API server uses.
+    let lacks_key = format!(
+        "file=$(grep -o '/etc/kubernetes/pki/encryption.*yaml' /etc/kubernetes/manifests/kube-apiserver.yaml); \
+         grep -q secretbox $file; ! grep -F {ENCRYPTION_KEY} $file"
+    );
     test.cluster.node("spare")?.sh(&lacks_key, 30).map(drop)
 }
 
