@@ -19,6 +19,7 @@ mod render;
 mod schema;
 mod sources;
 mod stored;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +59,8 @@ pub struct ClusterDefinition {
     pub machines: Vec<MachineEntry>,
     name_place: crate::yaml::SourcePosition,
     patches: Vec<Patch>,
+    /// A control plane with only the shared patches, if those patches set `cluster.takeover`.
+    takeover_template: Option<MachineEntry>,
     unused_groups: Vec<groups::Group>,
     parse_warnings: Vec<String>,
     sources: sources::Sources,

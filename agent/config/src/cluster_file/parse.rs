@@ -36,6 +36,14 @@ struct SharedPatches {
 }
 
 impl SharedPatches {
+    /// Returns the patches that apply to every machine with this role, in merge order.
+    fn for_role(&self, role: Role) -> Vec<usize> {
+        let mut patches = Vec::from_iter(self.manifests.filter(|_| role == Role::ControlPlane));
+        patches.extend(&self.all_machines);
+        patches.extend(self.group(role.as_str()).unwrap_or_default());
+        patches
+    }
+
     fn group(&self, name: &str) -> Option<&[usize]> {
         let found = self.groups.iter().find(|group| group.name == name);
         found.map(|group| group.patches.as_slice())
@@ -68,7 +76,12 @@ impl ClusterDefinition {
         let release = parse_release(&mut collector, root.get("release"));
         let shared = collect_shared_patches(&mut collector, root);
         let charts = super::charts::parse_charts(&mut collector, root);
-        let machines = parse_machines(&mut collector, root, &shared);
+        let takeover_template = super::takeover::template_machine(
+            &collector.patches,
+            shared.for_role(Role::ControlPlane),
+            collector.fields.locate(root.place),
+        );
+        let machines = parse_machines(&mut collector, root, &shared, takeover_template.is_some());
         let unused_groups = groups::find_unused(&mut collector.fields, root, shared.groups);
         if !collector.fields.problems.is_empty() {
             return Err(collector.fields.problems);
@@ -85,6 +98,7 @@ impl ClusterDefinition {
             machines,
             name_place: name.map_or(root.place, |(_, place)| place),
             patches: collector.patches,
+            takeover_template,
             unused_groups,
             parse_warnings: collector.fields.warnings,
             sources: collector.fields.sources,
@@ -199,6 +213,7 @@ fn parse_machines(
     collector: &mut PatchCollector<'_>,
     root: &YamlNode,
     shared: &SharedPatches,
+    is_takeover: bool,
 ) -> Vec<MachineEntry> {
     let path = DocumentPath::root().key("machines");
     let node = root.get("machines");
@@ -228,8 +243,8 @@ fn parse_machines(
     let is_control_plane = |machine: &MachineEntry| {
         machine.role.is_control_plane() && machine.state == MachineState::Present
     };
-    if collector.fields.problems.len() == earlier_problems && !machines.iter().any(is_control_plane)
-    {
+    let has_control_plane = is_takeover || machines.iter().any(is_control_plane);
+    if collector.fields.problems.len() == earlier_problems && !has_control_plane {
         let message = "the cluster needs at least one control plane that is not removed or gone";
         let hint = "add a machine such as cp1: {role: controlplane, address: 192.0.2.11}";
         let place = node.unwrap_or(root).place;
@@ -287,15 +302,7 @@ fn parse_machine(
             ip
         });
 
-    let manifests = shared
-        .manifests
-        .filter(|_| role == Some(Role::ControlPlane));
-    let mut patches = Vec::from_iter(manifests);
-    patches.extend(&shared.all_machines);
-    patches.extend(
-        role.and_then(|role| shared.group(role.as_str()))
-            .unwrap_or_default(),
-    );
+    let mut patches = role.map(|role| shared.for_role(role)).unwrap_or_default();
     let groups_path = path.key("groups");
     for (group, place) in fields.texts(node.get("groups"), &groups_path) {
         match shared.group(group) {

@@ -62,6 +62,12 @@ impl ClusterDefinition {
                 break;
             }
         }
+        if problems.is_empty()
+            && self.first_control_plane().is_none()
+            && let Some(Err(found)) = self.render_takeover_template(cluster_id)
+        {
+            problems = found;
+        }
         if problems.is_empty() {
             Ok(())
         } else {

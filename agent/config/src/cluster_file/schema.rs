@@ -56,7 +56,7 @@ pub fn cluster_file_json_schema() -> Value {
             },
             "machines": {
                 "description": "The machines, by hostname.",
-                "type": "object",
+                "type": ["object", "null"],
                 "additionalProperties": { "$ref": "#/$defs/ClusterMachine" },
             },
         },
