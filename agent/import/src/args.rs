@@ -187,16 +187,49 @@ pub(super) fn import_extra_args_volumes_envs(
     to: &DocumentPath,
     state: &mut ImportState,
 ) {
-    let mut args = read_extra_args(section.take("extraArgs"), state);
+    let args = read_extra_args(section.take("extraArgs"), state);
+    // kubeadm has no `extraVolumes` for etcd.
+    let mounted = (component != ComponentKind::Etcd).then(|| section.take("extraVolumes"));
+    import_args_and_volumes(args, mounted.flatten(), component, defaults, to, state);
+    let environment = section.take("extraEnvs");
+    let proxies = environment.as_ref().is_some_and(|item| {
+        let names = item
+            .node
+            .list_entries()
+            .iter()
+            .filter_map(|one| one.get("name")?.text());
+        names
+            .into_iter()
+            .any(|name| name.to_ascii_uppercase().ends_with("_PROXY"))
+    });
+    state.skip_unless_default(
+        environment,
+        &[],
+        "environment variables for individual components are not supported",
+        if proxies {
+            "set machine.proxy instead of proxy environment variables; it applies to the whole machine"
+        } else {
+            "use extraArgs if the component has a flag equivalent to the environment variable"
+        },
+    );
+}
+
+/// Imports a component's arguments, the files that they name, and its list of `extraVolumes`.
+pub(super) fn import_args_and_volumes(
+    mut args: Vec<InputArg>,
+    mounted: Option<InputValue>,
+    component: ComponentKind,
+    defaults: &[(&str, &str)],
+    to: &DocumentPath,
+    state: &mut ImportState,
+) {
     args.retain(|arg| !subnets::move_subnet_arg_to_config_field(component, arg, state));
     files::drop_file_args_with_inline_documents(&mut args, component, state);
     let written = args
         .iter()
         .filter(|arg| files::is_output_path_arg(&arg.name));
     let written: Vec<_> = written.map(|arg| arg.value.clone()).collect();
-    // kubeadm has no `extraVolumes` for etcd.
-    let mounted = (component != ComponentKind::Etcd).then(|| section.take("extraVolumes"));
-    let mut volumes = volumes::read_volumes(mounted.flatten(), &written, state);
+    let mut volumes = volumes::read_volumes(mounted, &written, state);
     args.retain(|arg| !files::embed_provided_file(arg, &mut volumes.kept, to, state));
     // Skip arguments that refer to a missing file, because the component would not start.
     let mut skipped = Vec::new();
@@ -237,25 +270,4 @@ pub(super) fn import_extra_args_volumes_envs(
             .draft
             .append_if_valid(to.key("extraVolumes"), volume, origin);
     }
-    let environment = section.take("extraEnvs");
-    let proxies = environment.as_ref().is_some_and(|item| {
-        let names = item
-            .node
-            .list_entries()
-            .iter()
-            .filter_map(|one| one.get("name")?.text());
-        names
-            .into_iter()
-            .any(|name| name.to_ascii_uppercase().ends_with("_PROXY"))
-    });
-    state.skip_unless_default(
-        environment,
-        &[],
-        "environment variables for individual components are not supported",
-        if proxies {
-            "set machine.proxy instead of proxy environment variables; it applies to the whole machine"
-        } else {
-            "use extraArgs if the component has a flag equivalent to the environment variable"
-        },
-    );
 }

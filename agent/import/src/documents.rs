@@ -165,7 +165,7 @@ fn parse_spec(source: &InputFile, spec: &YamlNode, state: &mut ImportState) -> V
     nodes
 }
 
-fn parse_file(source: &InputFile, state: &mut ImportState) -> Vec<YamlNode> {
+pub(super) fn parse_file(source: &InputFile, state: &mut ImportState) -> Vec<YamlNode> {
     match machine_config::syntax::checked_utf8_text(&source.bytes) {
         Ok(text) => parse(text, &source.name, state),
         Err(refused) => {

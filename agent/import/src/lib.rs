@@ -3,7 +3,7 @@
 //! The entry points are `import_kubeadm` and `import_talos`. `documents` parses the input, and a
 //! module for each section takes values out of it and adds them to a `ConfigDraft`. `validation`
 //! then checks the draft with the config parser, and reports problems at their position in the
-//! input.
+//! input. `takeover` applies the same importers to a running cluster, and also imports its keys.
 //!
 //! Invariant: no input value is lost silently. Each value is imported, matches what machines do by
 //! default, or is reported as an [`ImportFinding`] with its position, the reason and an alternative.
@@ -32,6 +32,7 @@ mod state;
 mod subnets;
 mod suggestions;
 mod taints;
+mod takeover;
 mod talos;
 mod validation;
 mod volumes;
@@ -39,7 +40,11 @@ mod volumes;
 pub use credentials::ImportedCredentials;
 pub use finding::ImportFinding;
 pub use suggestions::to_valid_cluster_name;
-pub use talos::import_talos;
+pub use takeover::{
+    KubeadmCopy, LiveCluster, import_kubeadm_secrets, import_kubeadm_takeover,
+    takeover_cluster_file,
+};
+pub use talos::{import_talos, import_talos_secrets, import_talos_takeover};
 pub use validation::KUBEADM_IMPORT_OVERRIDE_FLAGS;
 
 use std::collections::BTreeMap;

@@ -26,6 +26,8 @@ pub(super) struct ImportState {
     /// Whether the input follows Talos rules: an argument may have a list of values, and duplicate
     /// keys are errors.
     pub(super) is_talos: bool,
+    /// Whether a running Talos cluster is imported, which keeps its keys and its pod network.
+    pub(super) is_talos_takeover: bool,
     /// The contents of the files given with `--file`, keyed by their path on the original machine.
     pub(super) files: BTreeMap<String, String>,
     /// The paths in `files` that an argument refers to.

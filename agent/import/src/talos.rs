@@ -29,6 +29,7 @@ mod rules;
 mod sources;
 mod storage;
 mod system;
+mod takeover;
 mod unsupported;
 
 use machine_config::KubernetesVersion;
@@ -39,9 +40,12 @@ use super::input::{InputValue, ValueOrigin};
 use super::state::ImportState;
 use super::validation::RequiredFieldsAndOverrideFlags;
 use super::{
-    ImportError, ImportOptions, ImportedConfig, InputFile, apply_options, existing_config,
+    ImportError, ImportOptions, ImportedConfig, InputFile, LiveCluster, apply_options,
+    existing_config,
 };
 use documents::CrossDocumentSettings;
+use takeover::IdentityDocuments;
+pub use takeover::{import_talos_secrets, import_talos_takeover};
 
 /// The fields that a config requires, and how to set them in a Talos config or on the command line.
 const TALOS_REQUIREMENTS: RequiredFieldsAndOverrideFlags = RequiredFieldsAndOverrideFlags {
@@ -80,10 +84,15 @@ pub fn import_talos(
     sources: &[InputFile],
     options: &ImportOptions,
 ) -> Result<ImportedConfig, ImportError> {
-    sources::resolve_finding_locations(convert(sources, options), sources)
+    sources::resolve_finding_locations(convert(sources, options, None), sources)
 }
 
-fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedConfig, ImportError> {
+/// Converts the config. `live` is the running cluster if the import is for a takeover.
+fn convert(
+    sources: &[InputFile],
+    options: &ImportOptions,
+    live: Option<&LiveCluster>,
+) -> Result<ImportedConfig, ImportError> {
     let mut state = ImportState::default();
     state.unknown_field_message = "is not a known Talos field";
     state.is_talos = true;
@@ -92,6 +101,8 @@ fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedCon
     if !state.problems.is_empty() {
         return Err(state.into_error());
     }
+    state.is_talos_takeover = live.is_some();
+    let identity = live.map(|_| IdentityDocuments::take(config.as_ref(), &mut documents));
     if let Some(endpoint) = &options.endpoint {
         state.endpoint = Some((endpoint.clone(), ValueOrigin::Flag("--endpoint")));
     }
@@ -120,6 +131,9 @@ fn convert(sources: &[InputFile], options: &ImportOptions) -> Result<ImportedCon
         &mut state,
     );
     apply_options(options, &mut state);
+    if let Some((identity, live)) = identity.zip(live) {
+        identity.adapt_draft(live, &mut state);
+    }
     state.finish(&TALOS_REQUIREMENTS)
 }
 

@@ -56,7 +56,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Diff(args) => Box::pin(apply::diff(common, args)).await,
         Command::Apply(args) => Box::pin(apply::apply(common, args)).await,
         Command::Gen(command) => generate::run(common, command),
-        Command::Import(command) => import::run(command),
+        Command::Import(command) => Box::pin(import::run(command)).await,
         Command::Takeover(command) => Box::pin(takeover::run(common, command)).await,
         Command::Images { documents, output } => {
             images::print_required_container_images(&documents, output)

@@ -164,7 +164,9 @@ pub(super) fn import_subnets_and_dns_domain(section: &mut InputSection, state: &
 }
 
 fn import_cni(item: Option<InputValue>, options: &ImportOptions, state: &mut ImportState) {
-    let Some(cni) = item else { return };
+    let Some(cni) = item.filter(|_| !state.is_talos_takeover) else {
+        return;
+    };
     let kind = field_text(&cni, "name").unwrap_or_default().to_owned();
     if matches!(kind.as_str(), "none" | "custom") && options.network_addon.is_none() {
         state.draft.set(
@@ -185,6 +187,9 @@ fn import_cni(item: Option<InputValue>, options: &ImportOptions, state: &mut Imp
 }
 
 pub(super) fn skip_flannel(item: &InputValue, state: &mut ImportState) {
+    if state.is_talos_takeover {
+        return;
+    }
     state.record_skipped(
         &item.origin,
         "Flannel is replaced by the built-in pod network",

@@ -136,7 +136,7 @@ const IMPORTERS: [(&str, DocumentImporter); 45] = [
 
 /// The Talos documents that have not been imported yet, each with its kind.
 #[derive(Default)]
-pub(super) struct TalosDocuments(Vec<(String, InputValue)>);
+pub(super) struct TalosDocuments(pub(super) Vec<(String, InputValue)>);
 
 impl TalosDocuments {
     pub(super) fn push(&mut self, item: InputValue) {

@@ -17,7 +17,7 @@ pub(super) const TALOS_SECRETS_SKIPPED_MESSAGE: &str =
 /// Reports Talos keys and tokens as skipped. They all produce the same finding, so that it appears
 /// only once.
 pub(super) fn skip_talos_secrets(item: Option<InputValue>, state: &mut ImportState) {
-    if item.is_some_and(|item| !item.is_empty()) {
+    if !state.is_talos_takeover && item.is_some_and(|item| !item.is_empty()) {
         let all = ValueOrigin::Implicit("keys and tokens");
         let why = "these secrets belong to the Talos cluster; the new cluster has its own keys and tokens";
         state.record_skipped(&all, why, "no action is needed");

@@ -140,26 +140,28 @@ pub(super) fn resolve_finding_locations(
     result: Result<ImportedConfig, ImportError>,
     sources: &[InputFile],
 ) -> Result<ImportedConfig, ImportError> {
-    let named = |findings: &mut Vec<ImportFinding>| {
-        for finding in findings.iter_mut() {
-            let (file, line) = patches::decode_file_and_line_number(finding.problem.line);
-            finding.problem.line = line;
-            let source = file.checked_sub(1).and_then(|index| sources.get(index));
-            if let Some(source) = source {
-                finding.file.clone_from(&source.name);
-            }
-        }
-        findings.sort();
-    };
     match result {
         Ok(mut result) => {
-            named(&mut result.skipped);
-            named(&mut result.notes);
+            resolve_locations(&mut result.skipped, sources);
+            resolve_locations(&mut result.notes, sources);
             Ok(result)
         }
         Err(mut error) => {
-            named(&mut error.problems);
+            resolve_locations(&mut error.problems, sources);
             Err(error)
         }
     }
+}
+
+/// Like [`resolve_finding_locations`], for one list of findings.
+pub(super) fn resolve_locations(findings: &mut [ImportFinding], sources: &[InputFile]) {
+    for finding in findings.iter_mut() {
+        let (file, line) = patches::decode_file_and_line_number(finding.problem.line);
+        finding.problem.line = line;
+        let source = file.checked_sub(1).and_then(|index| sources.get(index));
+        if let Some(source) = source {
+            finding.file.clone_from(&source.name);
+        }
+    }
+    findings.sort();
 }

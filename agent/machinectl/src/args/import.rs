@@ -12,11 +12,17 @@ pub enum ImportCommand {
     ///
     /// Reads InitConfiguration, JoinConfiguration, ClusterConfiguration (v1beta1 to v1beta4) and KubeletConfiguration. Each setting that
     /// cannot be converted is listed on stderr, with its location, the reason and an alternative.
+    ///
+    /// With --takeover, reads a running cluster and a copy of a control plane's /etc/kubernetes instead, and writes a cluster file and a
+    /// secrets file with which new machines join that cluster.
     Kubeadm(Box<ImportKubeadmArgs>),
     /// Convert a Talos machine config, and list the settings that cannot be converted.
     ///
     /// Reads the v1alpha1 document that `talosctl gen config` writes, and the other documents in its file. Patches may be separate files.
     /// Keys and tokens are not imported, so the result is for a new cluster.
+    ///
+    /// With --takeover, imports the keys from a control plane's config, and writes a cluster file and a secrets file with which new machines
+    /// join the running cluster. This has not been tested with Talos.
     Talos(Box<ImportTalosArgs>),
 }
 
@@ -43,6 +49,20 @@ pub struct ImportOutputAndSecretsArgs {
     pub force: bool,
 }
 
+/// Options for importing a running cluster.
+#[derive(Debug, Args)]
+pub struct ImportTakeoverArgs {
+    /// Import a running cluster with its keys, to replace its machines one by one. Changes nothing in the cluster.
+    #[arg(long, requires = "kubeconfig", conflicts_with_all = ["hostname", "kubernetes_version", "network_addon"])]
+    pub takeover: bool,
+    /// With --takeover: a kubeconfig whose current context has the cluster's address and CA.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub kubeconfig: Option<PathBuf>,
+    /// With --takeover: the minor version of the cluster's etcd, such as 3.6. Detected by default.
+    #[arg(long, value_name = "VERSION")]
+    pub etcd_version: Option<String>,
+}
+
 /// Arguments of `machinectl import talos`.
 #[derive(Debug, Args)]
 pub struct ImportTalosArgs {
@@ -64,6 +84,9 @@ pub struct ImportTalosArgs {
     /// Pod network: `bridge` for the built-in network, or `none` to install your own.
     #[arg(long, value_name = "TYPE")]
     pub network_addon: Option<String>,
+    /// The running cluster to take over.
+    #[command(flatten)]
+    pub live: ImportTakeoverArgs,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
     pub place: ImportOutputAndSecretsArgs,
@@ -83,6 +106,9 @@ impl From<ImportTalosArgs> for ImportKubeadmArgs {
             pod_subnet: None,
             virtual_ip: None,
             brought: Vec::new(),
+            pki: None,
+            manifests: None,
+            live: args.live,
             place: args.place,
         }
     }
@@ -92,13 +118,13 @@ impl From<ImportTalosArgs> for ImportKubeadmArgs {
 #[derive(Debug, Args)]
 pub struct ImportKubeadmArgs {
     /// kubeadm configuration files for one machine. Use `-` for stdin.
-    #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(required_unless_present = "takeover", conflicts_with = "takeover", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
     /// Hostname. Defaults to nodeRegistration.name.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
     /// The machine's role. Defaults to the role that the InitConfiguration or JoinConfiguration implies.
-    #[arg(long, value_name = "ROLE")]
+    #[arg(long, value_name = "ROLE", conflicts_with = "takeover")]
     pub role: Option<MachineRole>,
     /// Cluster name. Defaults to clusterName.
     #[arg(long, value_name = "NAME")]
@@ -130,6 +156,16 @@ pub struct ImportKubeadmArgs {
     /// local copy. May be repeated.
     #[arg(long = "file", value_name = "PATH=FILE")]
     pub brought: Vec<String>,
+    /// The running cluster to take over.
+    #[command(flatten)]
+    pub live: ImportTakeoverArgs,
+    /// With --takeover: your copy of a control plane's /etc/kubernetes/pki.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub pki: Option<PathBuf>,
+    /// With --takeover: your copy of the same machine's /etc/kubernetes/manifests. Other files from /etc/kubernetes are read from the
+    /// parent of this directory.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub manifests: Option<PathBuf>,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
     pub place: ImportOutputAndSecretsArgs,

@@ -1,10 +1,13 @@
 //! The `import` subcommands, which convert a kubeadm or Talos config into a machine config.
 //!
 //! `folder` reads the cluster's existing configs from the output directory, and `retry` builds the
-//! corrected command to suggest after a failed import.
+//! corrected command to suggest after a failed import. `takeover` imports a running cluster instead.
 
+mod copied_files;
 mod folder;
+mod live_cluster;
 mod retry;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,8 +29,12 @@ use crate::files::{self, FilePermissions};
 use crate::secrets_file::SecretsWrite;
 
 /// Runs an `import` subcommand.
-pub(super) fn run(command: ImportCommand) -> Result<(), Failure> {
+pub(super) async fn run(command: ImportCommand) -> Result<(), Failure> {
     match command {
+        ImportCommand::Kubeadm(args) if args.live.takeover => takeover::import_kubeadm(&args).await,
+        ImportCommand::Talos(args) if args.live.takeover => {
+            takeover::import_talos(&(*args).into()).await
+        }
         ImportCommand::Kubeadm(args) => import_machine(&args, &KUBEADM),
         ImportCommand::Talos(args) => import_machine(&(*args).into(), &TALOS),
     }
@@ -53,6 +60,15 @@ const TALOS: SourceTool = SourceTool {
 
 /// Imports the config of one machine and writes it to the output directory, or to standard output.
 fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Failure> {
+    let takeover_options = [
+        ("--pki", args.pki.is_some()),
+        ("--manifests", args.manifests.is_some()),
+        ("--kubeconfig", args.live.kubeconfig.is_some()),
+        ("--etcd-version", args.live.etcd_version.is_some()),
+    ];
+    if let Some((flag, _)) = takeover_options.iter().find(|(_, is_set)| *is_set) {
+        return Err(Failure::usage(format!("{flag} requires --takeover")));
+    }
     let sources = read_sources(&args.files)?;
     if args.place.output.as_deref() == Some(Path::new("-")) {
         let Some(path) = &args.place.secrets else {

@@ -1,0 +1,212 @@
+//! Imports the flags and volumes in which a static pod differs from the pod that the agent renders.
+
+use std::path::Path;
+
+use machine_config::ComponentKind::{self, ApiServer, ControllerManager, Etcd, Scheduler};
+use machine_config::checks::{RESERVED_POD_VOLUME_NAMES, is_managed_flag};
+use machine_config::syntax::{YamlNode, YamlValue, parse_expanding_aliases};
+use serde_json::json;
+
+use super::manifest::StaticPod;
+use super::{KubeadmCopy, LiveCluster, flag_files, list_at, text_at};
+use crate::args::{self, InputArg};
+use crate::draft::field_path;
+use crate::files::is_output_path_arg;
+use crate::input::InputValue;
+use crate::state::ImportState;
+use crate::subnets;
+
+/// Flags that kubeadm and the agent both set to these values, and that a config may override.
+const DEFAULTS: &[(ComponentKind, &str, &str)] = &[
+    (ApiServer, "allow-privileged", "true"),
+    (ApiServer, "authorization-mode", "Node,RBAC"),
+    (ApiServer, "enable-admission-plugins", "NodeRestriction"),
+    (ApiServer, "enable-bootstrap-token-auth", "true"),
+    (
+        ApiServer,
+        "kubelet-preferred-address-types",
+        "InternalIP,ExternalIP,Hostname",
+    ),
+    (
+        ApiServer,
+        "requestheader-allowed-names",
+        "front-proxy-client",
+    ),
+    (
+        ApiServer,
+        "requestheader-extra-headers-prefix",
+        "X-Remote-Extra-",
+    ),
+    (ApiServer, "requestheader-group-headers", "X-Remote-Group"),
+    (ApiServer, "requestheader-username-headers", "X-Remote-User"),
+    (ControllerManager, "allocate-node-cidrs", "true"),
+    (ControllerManager, "bind-address", "127.0.0.1"),
+    (
+        ControllerManager,
+        "controllers",
+        "*,bootstrapsigner,tokencleaner",
+    ),
+    (ControllerManager, "leader-elect", "true"),
+    (ControllerManager, "use-service-account-credentials", "true"),
+    (Scheduler, "bind-address", "127.0.0.1"),
+    (Scheduler, "leader-elect", "true"),
+    (Etcd, "feature-gates", "InitialCorruptCheck=true"),
+    (Etcd, "listen-metrics-urls", "http://127.0.0.1:2381"),
+    (Etcd, "snapshot-count", "10000"),
+    (Etcd, "watch-progress-notify-interval", "5s"),
+];
+
+/// The directories of CA certificates that kubeadm mounts if the host has them.
+const HOST_CA_DIRS: [&str; 4] = [
+    "/etc/ca-certificates",
+    "/etc/pki",
+    "/usr/local/share/ca-certificates",
+    "/usr/share/ca-certificates",
+];
+
+/// Imports one component into the field `section` of `cluster`.
+pub(super) fn import_component(
+    (component, section): (ComponentKind, &str),
+    pod: &StaticPod,
+    copy: &KubeadmCopy<'_>,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) {
+    let to = field_path(&["cluster", section]);
+    let all = pod.flags();
+    let domain = state
+        .draft
+        .string_at(&["cluster", "networking", "dnsDomain"]);
+    let issuer = format!(
+        "https://kubernetes.default.svc.{}",
+        domain.unwrap_or("cluster.local")
+    );
+    let mut flags = pod.flags();
+    flags.retain(|flag| {
+        let (name, value) = (flag.name.as_str(), flag.value.as_str());
+        let is_default = DEFAULTS.contains(&(component, name, value))
+            || (name == "service-account-issuer" && value == issuer);
+        // An extra argument replaces the default, so a repeated flag needs all of its values.
+        let is_repeated = all.iter().filter(|other| other.name == name).count() > 1;
+        (is_repeated || !is_default) && is_portable(component, flag, live, state)
+    });
+    // etcd's settings have no field for files.
+    if component != Etcd {
+        flag_files::provide_files(&mut flags, pod, copy, &to, state);
+    }
+    let volumes = extra_volumes(pod, &all);
+    args::import_args_and_volumes(flags, Some(volumes), component, &[], &to, state);
+    for (_, name, value) in DEFAULTS.iter().filter(|(of, ..)| *of == component) {
+        let is_replaced =
+            *name == "authorization-mode" && pod.flag("authorization-config").is_some();
+        if is_replaced || all.iter().any(|flag| flag.name == *name) {
+            continue;
+        }
+        if *name == "allocate-node-cidrs" {
+            state.draft.append(
+                to.key("extraArgs"),
+                json!({ "name": name, "value": "false" }),
+                pod.origin(),
+            );
+        } else {
+            let message =
+                format!("the manifest has no --{name}, but new machines set this flag to {value}");
+            state.record_note(
+                &pod.origin(),
+                &message,
+                format!("to use another value, set {to}.extraArgs"),
+            );
+        }
+    }
+    for variable in list_at(&pod.container, &["env"]) {
+        state.record_skipped(
+            &pod.origin_of("env", variable),
+            "environment variables for individual components are not supported",
+            "use machine.proxy for an HTTP proxy, or the equivalent flag in extraArgs",
+        );
+    }
+    let sidecars = list_at(&pod.spec, &["containers"]).iter().skip(1);
+    for container in sidecars.chain(list_at(&pod.spec, &["initContainers"])) {
+        state.record_skipped(
+            &pod.origin_of("containers", container),
+            "additional containers in control plane pods are not supported",
+            "run the container in a DaemonSet",
+        );
+    }
+}
+
+/// Whether a flag belongs in the `extraArgs` of every new control plane.
+fn is_portable(
+    component: ComponentKind,
+    flag: &InputArg,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) -> bool {
+    if subnets::move_subnet_arg_to_config_field(component, flag, state)
+        || flag.name == "encryption-provider-config-automatic-reload"
+    {
+        return false;
+    }
+    if is_managed_flag(component, &flag.name) {
+        // Validation reports these flags. The other managed flags describe the old machine or its keys.
+        return match flag.name.as_str() {
+            "bind-address" => flag.value != "0.0.0.0",
+            "secure-port" => !["6443", "10257", "10259"].contains(&flag.value.as_str()),
+            "cluster-cidr" | "service-cluster-ip-range" => true,
+            _ => false,
+        };
+    }
+    let listens = flag.name == "bind-address" || flag.name.starts_with("listen-");
+    let parts = flag.value.split([',', '/', '[', ']']);
+    let mut hosts = parts.flat_map(|part| [part, part.split(':').next().unwrap_or(part)]);
+    if listens && hosts.any(|host| live.identifies_node(host)) {
+        state.record_skipped(
+            &flag.item.origin,
+            "a new machine cannot listen on an old machine's address",
+            "add the flag to extraArgs with 0.0.0.0, or set it for each new machine",
+        );
+        return false;
+    }
+    true
+}
+
+/// Returns the pod's own volumes in the format of kubeadm's `extraVolumes`. Omits volumes that only
+/// supply files for flags, because those files are embedded or reported.
+fn extra_volumes(pod: &StaticPod, flags: &[InputArg]) -> InputValue {
+    let mut volumes = Vec::new();
+    for mount in pod.host_mounts() {
+        let users: Vec<_> = flags
+            .iter()
+            .filter(|flag| Path::new(&flag.value).starts_with(mount.mount_path))
+            .collect();
+        let is_input =
+            !users.is_empty() && users.iter().all(|flag| !is_output_path_arg(&flag.name));
+        if is_input
+            || RESERVED_POD_VOLUME_NAMES.contains(&mount.name)
+            || HOST_CA_DIRS
+                .iter()
+                .any(|dir| Path::new(mount.host_path).starts_with(dir))
+        {
+            continue;
+        }
+        let volume = json!({
+            "name": mount.name,
+            "hostPath": mount.host_path,
+            "mountPath": mount.mount_path,
+            "pathType": mount.path_type,
+            "readOnly": text_at(mount.node, &["readOnly"]) == Some("true"),
+        });
+        for mut node in parse_expanding_aliases(&format!("{volume:#}"), &mut Vec::new()) {
+            node.place = mount.node.place;
+            volumes.push(node);
+        }
+    }
+    InputValue {
+        origin: pod.origin_of("extraVolumes", &pod.container),
+        node: YamlNode {
+            place: pod.container.place,
+            bytes: 0..0,
+            body: YamlValue::List(volumes),
+        },
+    }
+}

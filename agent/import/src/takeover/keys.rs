@@ -1,0 +1,149 @@
+//! Finds a kubeadm cluster's keys through the flags of its API server.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use machine_config::generate::{ImportedCa, ImportedKeys, generate_secrets_from_imported};
+use machine_config::{ExternalEtcdCredentials, ValueError};
+use machine_pki::{Secret, TrustBundle, join_pem};
+
+use super::KubeadmCopy;
+use super::manifest::{ControlPlanePods, StaticPod};
+use crate::ImportError;
+use crate::input::ValueOrigin;
+use crate::state::ImportState;
+
+/// Returns a `ClusterSecrets` document with the keys of a kubeadm cluster and a new machine CA.
+///
+/// # Errors
+///
+/// Fails if a key is missing or unusable, or if the files come from different clusters.
+pub fn import_kubeadm_secrets(
+    copy: &KubeadmCopy<'_>,
+    now: SystemTime,
+) -> Result<Secret, ImportError> {
+    let mut state = ImportState::default();
+    let Some(pods) = ControlPlanePods::parse(copy.manifests, &mut state) else {
+        return Err(state.into_error());
+    };
+    let mut reader = KeyReader {
+        copy,
+        api_server: &pods.api_server,
+        state,
+    };
+    let keys = reader.read_all(&pods);
+    let mut state = reader.state;
+    let Some(keys) = keys.filter(|_| state.problems.is_empty()) else {
+        return Err(state.into_error());
+    };
+    generate_secrets_from_imported(&keys, now).map_err(|error| {
+        let error = ValueError::new(error.to_string()).with_hint(error.hint);
+        state.record_error(&ValueOrigin::Implicit(""), error);
+        state.into_error()
+    })
+}
+
+/// Reads key files. Each method records a problem before it returns `None`.
+struct KeyReader<'a> {
+    copy: &'a KubeadmCopy<'a>,
+    api_server: &'a StaticPod,
+    state: ImportState,
+}
+
+impl KeyReader<'_> {
+    fn read_all(&mut self, pods: &ControlPlanePods) -> Option<ImportedKeys> {
+        let signing_key = pods
+            .controller_manager
+            .flag_file("cluster-signing-key-file");
+        let kubernetes_ca = self.ca("client-ca-file", "tls-cert-file", signing_key);
+        let front_proxy_ca = self.ca(
+            "requestheader-client-ca-file",
+            "proxy-client-cert-file",
+            None,
+        );
+        let (etcd_ca, external_etcd) = if pods.etcd.is_some() {
+            (self.ca("etcd-cafile", "etcd-certfile", None), None)
+        } else {
+            (None, self.external_etcd())
+        };
+        let service_account_key = self.read_flag("service-account-signing-key-file");
+        let mut public_keys = Vec::new();
+        for flag in pods.api_server.flags() {
+            if flag.name == "service-account-key-file" {
+                public_keys.extend(self.read(&pods.api_server.host_path(&flag.value)));
+            }
+        }
+        let encryption = pods.api_server.flag_file("encryption-provider-config");
+        let encryption_config = encryption.and_then(|path| self.read(&path));
+        Some(ImportedKeys {
+            kubernetes_ca: kubernetes_ca?,
+            front_proxy_ca: front_proxy_ca?,
+            etcd_ca,
+            external_etcd,
+            service_account_key: service_account_key?,
+            service_account_public: Some(join_pem(public_keys.iter().map(Secret::expose))),
+            encryption_config,
+        })
+    }
+
+    /// Reads the CA that `flag` names, and checks that it has issued the certificate that
+    /// `leaf_flag` names. By default, the CA's key is next to its certificate.
+    fn ca(&mut self, flag: &str, leaf_flag: &str, key_path: Option<String>) -> Option<ImportedCa> {
+        let path = self.path_of(flag)?;
+        let certificate = self.read(&path)?.expose().to_owned();
+        if let Some(leaf_path) = self.api_server.flag_file(leaf_flag)
+            && let Ok(leaf) = (self.copy.read)(&leaf_path)
+            && !TrustBundle::from_pem([certificate.as_str()]).is_root_of_chain(leaf.expose())
+        {
+            let error = ValueError::new(format!(
+                "the CA {path} has not issued {leaf_path}, so one of these files is damaged or belongs to another cluster"
+            ));
+            let hint = "copy all certificates and keys again, from one working control plane";
+            self.state
+                .record_error(&ValueOrigin::Flag("--pki"), error.with_hint(hint));
+        }
+        let key_path = key_path
+            .unwrap_or_else(|| Path::new(&path).with_extension("key").display().to_string());
+        Some(ImportedCa {
+            certificate,
+            key: Some(self.read(&key_path)?),
+        })
+    }
+
+    fn external_etcd(&mut self) -> Option<ExternalEtcdCredentials> {
+        let [ca, certificate, key] =
+            ["etcd-cafile", "etcd-certfile", "etcd-keyfile"].map(|flag| self.read_flag(flag));
+        Some(ExternalEtcdCredentials {
+            ca: ca?.expose().to_owned(),
+            certificate: certificate?.expose().to_owned(),
+            key: key?,
+        })
+    }
+
+    fn read_flag(&mut self, flag: &str) -> Option<Secret> {
+        let path = self.path_of(flag)?;
+        self.read(&path)
+    }
+
+    fn path_of(&mut self, flag: &str) -> Option<String> {
+        let path = self.api_server.flag_file(flag);
+        if path.is_none() {
+            let error = ValueError::new(format!("the API server has no flag --{flag}"));
+            let hint = "a takeover needs this file; set the flag on the old control planes first";
+            self.state
+                .record_error(&self.api_server.origin(), error.with_hint(hint));
+        }
+        path
+    }
+
+    fn read(&mut self, path: &str) -> Option<Secret> {
+        let result = (self.copy.read)(path);
+        if let Err(why) = &result {
+            let error = ValueError::new(format!("the new control planes need {path}: {why}"));
+            let hint = format!("add the file to your copy, or pass --file {path}=FILE");
+            self.state
+                .record_error(&ValueOrigin::Implicit(""), error.with_hint(hint));
+        }
+        result.ok()
+    }
+}

@@ -1,0 +1,290 @@
+//! Imports the settings of a running kubeadm cluster. Flags come from the static pod manifests,
+//! because operators often edit those without updating the ConfigMap `kubeadm-config`.
+
+use ipnet::IpNet;
+use machine_config::{ComponentKind, Endpoint, ValueError};
+
+use super::manifest::{ControlPlanePods, StaticPod};
+use super::{KubeadmCopy, LiveCluster, flags, import_live_cluster, text_at};
+use crate::documents::{self, KubeadmDocuments};
+use crate::draft::field_path;
+use crate::input::{InputValue, ValueOrigin};
+use crate::state::ImportState;
+use crate::subnets::{POD_SUBNET_PATH, SERVICE_SUBNET_PATH};
+use crate::validation::KUBEADM_REQUIREMENTS;
+use crate::{ImportError, ImportOptions, ImportedConfig, apply_options, kubelet, proxy};
+
+const DNS_DOMAIN_PATH: [&str; 3] = ["cluster", "networking", "dnsDomain"];
+
+/// Converts the settings of a running kubeadm cluster into the config of a new control plane.
+///
+/// # Errors
+///
+/// Returns all problems that prevent a takeover with these settings.
+pub fn import_kubeadm_takeover(
+    copy: &KubeadmCopy<'_>,
+    live: &LiveCluster,
+    options: &ImportOptions,
+) -> Result<ImportedConfig, ImportError> {
+    let mut state = ImportState::default();
+    state.files.clone_from(&options.files);
+    let mut stored = KubeadmDocuments::default();
+    if !live.documents.is_empty() {
+        stored = documents::read_kubeadm_documents(&live.documents, &mut state);
+    }
+    let Some(pods) = ControlPlanePods::parse(copy.manifests, &mut state) else {
+        return Err(state.into_error());
+    };
+    let cluster = stored.take(documents::CLUSTER_KIND);
+    let kubelet_config = stored.take(documents::KUBELET_KIND);
+    let domain = field(kubelet_config.as_ref(), &["clusterDomain"])
+        .or_else(|| field(cluster.as_ref(), &DNS_DOMAIN_PATH[1..]));
+    state.copy_string(domain, field_path(&DNS_DOMAIN_PATH));
+    import_name_and_images(&pods, options, &mut state);
+    import_endpoint(cluster.as_ref(), live, options, &mut state);
+    import_virtual_ip(&pods.others, options, &mut state);
+    import_components(&pods, copy, live, &mut state);
+    if !state.draft.has(&field_path(&POD_SUBNET_PATH)) {
+        let subnet = field(cluster.as_ref(), &POD_SUBNET_PATH[1..]);
+        crate::subnets::import_subnet(subnet, field_path(&POD_SUBNET_PATH), &mut state);
+    }
+    if kubelet_config.is_none() {
+        state.record_skipped(
+            &ValueOrigin::Implicit(documents::KUBELET_KIND),
+            "the cluster has no ConfigMap kubelet-config, so new machines use the default kubelet settings",
+            "copy your settings to machine.kubelet.extraConfig",
+        );
+    }
+    kubelet::import_kubelet_config(kubelet_config, &mut state);
+    if live.has_kube_proxy {
+        proxy::import_kube_proxy_config(stored.take(documents::PROXY_KIND), &mut state);
+    }
+    apply_options(options, &mut state);
+    if !state.draft.has(&field_path(&POD_SUBNET_PATH)) {
+        let error = ValueError::new(
+            "the pod subnet is unknown, because the controller manager has no --cluster-cidr",
+        );
+        state.record_error(
+            &pods.controller_manager.origin(),
+            error.with_hint("pass --pod-subnet with the range that your pod network uses"),
+        );
+    }
+    import_live_cluster("kubeadm", live, &mut state);
+    state.finish(&KUBEADM_REQUIREMENTS)
+}
+
+/// Returns a document's nested field, if that field is non-empty text.
+fn field(document: Option<&InputValue>, keys: &[&str]) -> Option<InputValue> {
+    let document = document.filter(|document| text_at(&document.node, keys).is_some())?;
+    let path = field_path(keys);
+    let node = document.node.get_path(&path)?.clone();
+    Some(InputValue {
+        origin: document.origin.with_path(&path, node.place),
+        node,
+    })
+}
+
+fn import_name_and_images(
+    pods: &ControlPlanePods,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
+    let manager = &pods.controller_manager;
+    let (name, origin) = match &options.name {
+        Some(name) => (Some(name.clone()), ValueOrigin::Flag("--name")),
+        None => (
+            manager.flag("cluster-name"),
+            manager.origin_of("cluster-name", &manager.container),
+        ),
+    };
+    state.draft.set(
+        field_path(&["cluster", "name"]),
+        name.as_deref().unwrap_or("kubernetes"),
+        origin,
+    );
+    let image = text_at(&pods.api_server.container, &["image"]).unwrap_or_default();
+    if let Some(source) = &options.image {
+        state.draft.set(
+            field_path(&["cluster", "image"]),
+            source.as_str(),
+            ValueOrigin::Flag("--image"),
+        );
+    } else if !image.starts_with("registry.k8s.io/") {
+        state.record_note(
+            &pods.api_server.origin(),
+            &format!("new machines run Kubernetes from their OS image instead of {image}"),
+            "pass --image to pull the components from a registry",
+        );
+    }
+}
+
+fn import_endpoint(
+    cluster: Option<&InputValue>,
+    live: &LiveCluster,
+    options: &ImportOptions,
+    state: &mut ImportState,
+) {
+    state.endpoint = Some(
+        match (&options.endpoint, field(cluster, &["controlPlaneEndpoint"])) {
+            (Some(endpoint), _) => (endpoint.clone(), ValueOrigin::Flag("--endpoint")),
+            (None, Some(item)) => (item.text().unwrap_or_default().to_owned(), item.origin),
+            (None, None) => {
+                let host = live
+                    .server
+                    .trim_start_matches("https://")
+                    .trim_end_matches('/');
+                let port = if host.ends_with(']') || !host.contains(':') {
+                    ":443"
+                } else {
+                    ""
+                };
+                let origin = ValueOrigin::Flag("--kubeconfig");
+                state.record_note(
+                &origin,
+                "the cluster has no controlPlaneEndpoint, so the kubeconfig's server is imported as the endpoint",
+                "the endpoint must outlive the old machines; pass --endpoint to use another address",
+            );
+                (format!("{host}{port}"), origin)
+            }
+        },
+    );
+}
+
+/// Imports the address that a kube-vip or keepalived pod holds, and reports all other static pods.
+fn import_virtual_ip(pods: &[StaticPod], options: &ImportOptions, state: &mut ImportState) {
+    let endpoint = state
+        .endpoint
+        .as_ref()
+        .and_then(|(text, _)| text.parse::<Endpoint>().ok());
+    let has_api_port = endpoint
+        .as_ref()
+        .is_none_or(|endpoint| endpoint.port() == Endpoint::DEFAULT_KUBERNETES_API_PORT);
+    let mut has_virtual_ip = options.virtual_ip.is_some();
+    for pod in pods {
+        let enables = |name: &str| pod.variable(name) == Some("true");
+        let address = if enables("cp_enable") && enables("vip_arp") {
+            pod.variable("address")
+                .or(pod.variable("vip_address"))
+                .map(str::to_owned)
+        } else if pod.name.contains("keepalived") {
+            endpoint
+                .as_ref()
+                .and_then(Endpoint::ip)
+                .map(|ip| ip.to_string())
+        } else {
+            None
+        };
+        if address.is_none() || enables("svc_enable") {
+            state.record_skipped(
+                &pod.origin(),
+                "new machines do not run this static pod",
+                "run the pod as a DaemonSet; if it only holds the endpoint's address, pass --virtual-ip",
+            );
+        }
+        if let Some(address) = address.filter(|_| !has_virtual_ip) {
+            has_virtual_ip = true;
+            state.draft.set_if_valid(
+                field_path(&["cluster", "virtualIP", "address"]),
+                address,
+                pod.origin(),
+            );
+        }
+    }
+    if has_virtual_ip && !has_api_port {
+        let error = ValueError::new(
+            "the endpoint does not use port 6443, the only port that new control planes serve on the virtual IP",
+        );
+        let hint =
+            "point the kubelets and other clients at port 6443, then pass --endpoint HOST:6443";
+        state.record_error(
+            &ValueOrigin::Implicit("controlPlaneEndpoint"),
+            error.with_hint(hint),
+        );
+    }
+}
+
+fn import_components(
+    pods: &ControlPlanePods,
+    copy: &KubeadmCopy<'_>,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) {
+    let api_server = &pods.api_server;
+    for (kind, section, pod) in [
+        (ComponentKind::ApiServer, "apiServer", api_server),
+        (
+            ComponentKind::ControllerManager,
+            "controllerManager",
+            &pods.controller_manager,
+        ),
+        (ComponentKind::Scheduler, "scheduler", &pods.scheduler),
+    ] {
+        flags::import_component((kind, section), pod, copy, live, state);
+    }
+    let mut certificates = vec![(api_server, "tls-cert-file", "apiServer", "certSANs")];
+    if let Some(etcd) = &pods.etcd {
+        flags::import_component((ComponentKind::Etcd, "etcd"), etcd, copy, live, state);
+        certificates.push((etcd, "cert-file", "etcd", "serverCertSANs"));
+        certificates.push((etcd, "peer-cert-file", "etcd", "peerCertSANs"));
+    } else {
+        let to = field_path(&["cluster", "etcd", "external", "endpoints"]);
+        for url in api_server
+            .flag("etcd-servers")
+            .unwrap_or_default()
+            .split(',')
+        {
+            state.draft.append(
+                to.clone(),
+                url.into(),
+                api_server.origin_of("etcd-servers", &api_server.container),
+            );
+        }
+    }
+    for (pod, flag, section, list) in certificates {
+        let to = field_path(&["cluster", section, list]);
+        let pem = pod.flag_file(flag).and_then(|path| (copy.read)(&path).ok());
+        let Some(facts) = pem.and_then(|pem| machine_pki::inspect_certificate(pem.expose()).ok())
+        else {
+            let why = format!(
+                "the certificate of --{flag} cannot be read, so its names are not imported"
+            );
+            state.record_skipped(&pod.origin(), &why, format!("add any extra names to {to}"));
+            continue;
+        };
+        let automatic = automatic_names(section, state);
+        let ips = facts.ips.iter().map(ToString::to_string);
+        for name in facts.dns.iter().cloned().chain(ips) {
+            if !automatic.contains(&name) && !live.identifies_node(&name) {
+                state
+                    .draft
+                    .append_if_valid(to.clone(), name.into(), pod.origin());
+            }
+        }
+    }
+}
+
+/// Returns the names that the agent always puts in the certificate of etcd or the API server.
+fn automatic_names(section: &str, state: &ImportState) -> Vec<String> {
+    if section == "etcd" {
+        return ["localhost", "127.0.0.1", "::1"]
+            .map(str::to_owned)
+            .to_vec();
+    }
+    let mut names = ["kubernetes", "kubernetes.default", "kubernetes.default.svc"]
+        .map(str::to_owned)
+        .to_vec();
+    let domain = state
+        .draft
+        .string_at(&DNS_DOMAIN_PATH)
+        .unwrap_or("cluster.local");
+    names.push(format!("kubernetes.default.svc.{domain}"));
+    let services = state
+        .draft
+        .string_at(&SERVICE_SUBNET_PATH)
+        .unwrap_or_default();
+    if let Some(Ok(subnet)) = services.split(',').next().map(str::parse::<IpNet>) {
+        let first = subnet.hosts().find(|ip| *ip != subnet.network());
+        names.extend(first.map(|ip| ip.to_string()));
+    }
+    names
+}

@@ -1,0 +1,101 @@
+//! Reads the facts that a takeover imports from the running cluster. Changes nothing.
+
+use std::path::Path;
+
+use machine_config::ClusterSecrets;
+use machine_import::{InputFile, LiveCluster};
+use machine_pki::TrustBundle;
+
+use crate::failure::Failure;
+use crate::live::objects::{name_of, text};
+use crate::live::{EtcdClient, KubeClient, https_url, is_machined_node};
+
+const ETCD_CLIENT_PORT: u16 = 2379;
+/// The ConfigMaps in `kube-system` that have a document to import, each with the document's key.
+const CONFIG_MAPS: [(&str, &str); 3] = [
+    ("kubeadm-config", "ClusterConfiguration"),
+    ("kubelet-config", "kubelet"),
+    ("kube-proxy", "config.conf"),
+];
+
+/// Reads the cluster with certificates from the imported CAs, which proves that the cluster trusts them.
+pub(super) async fn read(
+    kubeconfig: &Path,
+    secrets: &ClusterSecrets,
+    etcd_version: Option<&str>,
+) -> Result<LiveCluster, Failure> {
+    let kube = connect(kubeconfig, secrets)?;
+    crate::tell!("reading the cluster at {}", kube.url());
+    let version = kube.get("/version").await?.unwrap_or_default();
+    let nodes = kube.list("/api/v1/nodes").await?;
+    if let Some(node) = nodes.iter().find(|node| is_machined_node(node)) {
+        return Err(Failure::refused(format!(
+            "cannot import the cluster again: {} already runs machined",
+            name_of(node)
+        ))
+        .with_next_step("continue with the cluster file and the secrets of the first import"));
+    }
+    let mut documents = Vec::new();
+    for (name, key) in CONFIG_MAPS {
+        let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
+        let object = kube.get(&path).await?.unwrap_or_default();
+        documents.extend(object["data"][key].as_str().map(|document| InputFile {
+            name: format!("ConfigMap {name}"),
+            bytes: document.as_bytes().to_vec(),
+        }));
+    }
+    let proxy = kube
+        .get("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy")
+        .await?;
+    let dns = kube
+        .get("/apis/apps/v1/namespaces/kube-system/deployments/coredns")
+        .await?;
+    let mut live = LiveCluster {
+        server: kube.url().to_owned(),
+        version: text(&version["gitVersion"]).to_owned(),
+        etcd_version: etcd_version.map(str::to_owned),
+        nodes,
+        documents,
+        has_kube_proxy: proxy.is_some(),
+        // A CoreDNS that Helm has installed stays under Helm's control.
+        has_core_dns: dns
+            .is_some_and(|dns| dns["metadata"]["labels"]["app.kubernetes.io/managed-by"] != "Helm"),
+    };
+    if live.etcd_version.is_none() && secrets.external_etcd.is_none() {
+        live.etcd_version = Some(query_etcd_version(&live, secrets).await?);
+    }
+    Ok(live)
+}
+
+fn connect(kubeconfig: &Path, secrets: &ClusterSecrets) -> Result<KubeClient, Failure> {
+    let configured = KubeClient::from_kubeconfig(kubeconfig)?;
+    let kube = KubeClient::from_secrets(secrets, configured.url())?;
+    let trusted = TrustBundle::from_pem([configured.ca_pem()]);
+    let fingerprint = machine_pki::certificate_fingerprint(kube.ca_pem()).unwrap_or_default();
+    if trusted.fingerprints().contains(&fingerprint) || trusted.has_issued(kube.ca_pem()) {
+        return Ok(kube);
+    }
+    Err(Failure::refused(format!("the imported keys belong to another cluster: {} has a different CA for {}", kubeconfig.display(), kube.url()))
+        .with_next_step("check the kubeconfig's current context, and take the keys from a control plane of that cluster"))
+}
+
+/// Returns the version of the first etcd member that responds.
+async fn query_etcd_version(
+    live: &LiveCluster,
+    secrets: &ClusterSecrets,
+) -> Result<String, Failure> {
+    let etcd = EtcdClient::from_secrets(secrets)?;
+    let mut failure = Failure::refused(
+        "no Node has an internal IP address and the label node-role.kubernetes.io/control-plane",
+    )
+    .with_next_step("add the label to the Nodes of the control planes");
+    for address in live.control_plane_addresses() {
+        let url = https_url(address, ETCD_CLIENT_PORT);
+        crate::tell!("reading the etcd version from {url}");
+        match etcd.status(&url).await {
+            Ok(status) => return Ok(status.version),
+            Err(error) => failure = error.with_next_step("check that the etcd CA belongs to this cluster and that this computer can reach port 2379, or pass --etcd-version"),
+        }
+    }
+    Err(failure)
+}
