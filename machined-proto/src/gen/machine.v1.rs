@@ -2202,6 +2202,67 @@ pub struct HostDiskHealth {
     #[prost(uint64, optional, tag = "10")]
     pub pending_sectors: ::core::option::Option<u64>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectOldMachineRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectOldMachineResponse {
+    /// Whether a drain has completed, and the Node is still cordoned and empty.
+    #[prost(bool, tag = "1")]
+    pub drained: bool,
+    /// Whether the machine's address accepts or refuses TCP connections.
+    #[prost(bool, tag = "2")]
+    pub responds: bool,
+    #[prost(bool, tag = "3")]
+    pub kubelet_listens: bool,
+    #[prost(bool, tag = "4")]
+    pub api_server_listens: bool,
+    #[prost(bool, tag = "5")]
+    pub etcd_listens: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainOldNodeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The minimum time that an evicted pod gets to stop.
+    #[prost(uint32, tag = "2")]
+    pub drain_seconds: u32,
+    /// How much longer refused evictions are retried. Zero makes drain_seconds a hard limit.
+    #[prost(uint32, tag = "3")]
+    pub budget_seconds: u32,
+    /// The longest grace period of a pod that is honored. Zero selects 30 minutes.
+    #[prost(uint32, tag = "4")]
+    pub max_grace_seconds: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainOldNodeResponse {
+    /// A progress message.
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetireOldMemberRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Only check the quorum and the maintenance lock.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetireOldMemberResponse {
+    /// Whether etcd would lose its quorum if the old machine were powered off now.
+    #[prost(bool, tag = "1")]
+    pub needed_for_quorum: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteOldNodeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteOldNodeResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ApplyMode {
@@ -10793,6 +10854,564 @@ pub mod disk_health_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "machine.v1.DiskHealthService";
     impl<T> tonic::server::NamedService for DiskHealthServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod takeover_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Retires the old machines of a cluster that is being taken over (docs/operations/takeover.md). Every call returns
+    /// FAILED_PRECONDITION unless this machine is a control plane, its cluster.takeover lists the old machine, the old machine
+    /// has a Node, and no machined Node has the old machine's name or address.
+    #[derive(Debug, Clone)]
+    pub struct TakeoverServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl TakeoverServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> TakeoverServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TakeoverServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TakeoverServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Probes an old machine from this control plane.
+        pub async fn inspect_old_machine(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectOldMachineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectOldMachineResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.TakeoverService/InspectOldMachine",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.TakeoverService", "InspectOldMachine"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Cordons an old machine's Node and evicts its pods. The drain stops if the client disconnects.
+        pub async fn drain_old_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainOldNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::DrainOldNodeResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.TakeoverService/DrainOldNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.TakeoverService", "DrainOldNode"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Moves etcd's leadership away from an old machine, and removes its etcd member if its API server has stopped. Returns
+        /// FAILED_PRECONDITION if etcd would lose its quorum, and UNAVAILABLE if another machine holds the maintenance lock.
+        pub async fn retire_old_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RetireOldMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RetireOldMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.TakeoverService/RetireOldMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("machine.v1.TakeoverService", "RetireOldMember"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes an old machine's Node, unless the Node is Ready or the machine's kubelet or API server still listens.
+        pub async fn delete_old_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteOldNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOldNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.TakeoverService/DeleteOldNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.TakeoverService", "DeleteOldNode"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod takeover_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TakeoverServiceServer.
+    #[async_trait]
+    pub trait TakeoverService: std::marker::Send + std::marker::Sync + 'static {
+        /// Probes an old machine from this control plane.
+        async fn inspect_old_machine(
+            &self,
+            request: tonic::Request<super::InspectOldMachineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectOldMachineResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the DrainOldNode method.
+        type DrainOldNodeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::DrainOldNodeResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Cordons an old machine's Node and evicts its pods. The drain stops if the client disconnects.
+        async fn drain_old_node(
+            &self,
+            request: tonic::Request<super::DrainOldNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::DrainOldNodeStream>,
+            tonic::Status,
+        >;
+        /// Moves etcd's leadership away from an old machine, and removes its etcd member if its API server has stopped. Returns
+        /// FAILED_PRECONDITION if etcd would lose its quorum, and UNAVAILABLE if another machine holds the maintenance lock.
+        async fn retire_old_member(
+            &self,
+            request: tonic::Request<super::RetireOldMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RetireOldMemberResponse>,
+            tonic::Status,
+        >;
+        /// Deletes an old machine's Node, unless the Node is Ready or the machine's kubelet or API server still listens.
+        async fn delete_old_node(
+            &self,
+            request: tonic::Request<super::DeleteOldNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOldNodeResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Retires the old machines of a cluster that is being taken over (docs/operations/takeover.md). Every call returns
+    /// FAILED_PRECONDITION unless this machine is a control plane, its cluster.takeover lists the old machine, the old machine
+    /// has a Node, and no machined Node has the old machine's name or address.
+    #[derive(Debug)]
+    pub struct TakeoverServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TakeoverServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TakeoverServiceServer<T>
+    where
+        T: TakeoverService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/machine.v1.TakeoverService/InspectOldMachine" => {
+                    #[allow(non_camel_case_types)]
+                    struct InspectOldMachineSvc<T: TakeoverService>(pub Arc<T>);
+                    impl<
+                        T: TakeoverService,
+                    > tonic::server::UnaryService<super::InspectOldMachineRequest>
+                    for InspectOldMachineSvc<T> {
+                        type Response = super::InspectOldMachineResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectOldMachineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TakeoverService>::inspect_old_machine(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InspectOldMachineSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.TakeoverService/DrainOldNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct DrainOldNodeSvc<T: TakeoverService>(pub Arc<T>);
+                    impl<
+                        T: TakeoverService,
+                    > tonic::server::ServerStreamingService<super::DrainOldNodeRequest>
+                    for DrainOldNodeSvc<T> {
+                        type Response = super::DrainOldNodeResponse;
+                        type ResponseStream = T::DrainOldNodeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DrainOldNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TakeoverService>::drain_old_node(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DrainOldNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.TakeoverService/RetireOldMember" => {
+                    #[allow(non_camel_case_types)]
+                    struct RetireOldMemberSvc<T: TakeoverService>(pub Arc<T>);
+                    impl<
+                        T: TakeoverService,
+                    > tonic::server::UnaryService<super::RetireOldMemberRequest>
+                    for RetireOldMemberSvc<T> {
+                        type Response = super::RetireOldMemberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RetireOldMemberRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TakeoverService>::retire_old_member(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RetireOldMemberSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.TakeoverService/DeleteOldNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteOldNodeSvc<T: TakeoverService>(pub Arc<T>);
+                    impl<
+                        T: TakeoverService,
+                    > tonic::server::UnaryService<super::DeleteOldNodeRequest>
+                    for DeleteOldNodeSvc<T> {
+                        type Response = super::DeleteOldNodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteOldNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TakeoverService>::delete_old_node(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteOldNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TakeoverServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "machine.v1.TakeoverService";
+    impl<T> tonic::server::NamedService for TakeoverServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
