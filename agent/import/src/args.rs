@@ -257,6 +257,10 @@ pub(super) fn import_args_and_volumes(
                 "the argument refers to a file that exists only on the original machine",
                 instead,
             );
+            if component == ComponentKind::ApiServer && !files::is_output_path_arg(&arg.name) {
+                let missing = (arg.item.origin.clone(), arg.value.clone());
+                state.missing_api_server_files.push(missing);
+            }
             skipped.push((arg.name.clone(), arg.value.clone()));
         }
         !reads

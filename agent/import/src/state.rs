@@ -30,6 +30,8 @@ pub(super) struct ImportState {
     pub(super) is_talos_takeover: bool,
     /// The contents of the files given with `--file`, keyed by their path on the original machine.
     pub(super) files: BTreeMap<String, String>,
+    /// The API server arguments that were skipped because their file is missing, with their values.
+    pub(super) missing_api_server_files: Vec<(ValueOrigin, String)>,
     /// The paths in `files` that an argument refers to.
     pub(super) used_files: BTreeSet<String>,
     /// The component config files that are part of the input, as (component, argument name,

@@ -178,7 +178,6 @@ fn edited_manifest_supplies_flags_issuers_and_certificate_names() {
         "--event-ttl",
         "3h",
         "--service-account-issuer=https://id.example",
-        "--oidc-ca-file=/srv/oidc.crt",
     ]);
     old.add_file(
         "pki/apiserver.crt",
@@ -196,7 +195,6 @@ fn edited_manifest_supplies_flags_issuers_and_certificate_names() {
         ]
     );
     assert_eq!(api_server["certSANs"], json!(["api.example"]));
-    assert!(format!("{:?}", imported.skipped).contains("--file /srv/oidc.crt=FILE"));
     assert!(problems(old.secrets_in_years(0)).contains("another cluster"));
 }
 
@@ -225,6 +223,24 @@ fn files_are_embedded_with_the_files_that_they_name() {
             .unwrap()
             .contains("/etc/kubernetes/files/limits.yaml")
     );
+}
+
+#[test]
+fn missing_api_server_file_fails_the_import() {
+    for flag in [
+        "authorization-config",
+        "authorization-webhook-config-file",
+        "admission-control-config-file",
+        "audit-policy-file",
+        "oidc-ca-file",
+    ] {
+        let mut old = OldCluster::new("1.36.8");
+        old.add_api_server_flags(&[&format!("--{flag}=/srv/policy")]);
+        assert!(
+            problems(old.import()).contains("--file /srv/policy=FILE"),
+            "{flag}"
+        );
+    }
 }
 
 #[test]
