@@ -86,6 +86,9 @@ pub fn bad_imports(test: &mut Scenario) -> anyhow::Result<()> {
 /// Needs one old control plane, and a new control plane that would otherwise join.
 pub fn before_first_join(test: &mut Scenario) -> anyhow::Result<()> {
     expect_blocker(test, "", "takeover-two-voters")?;
+    expect_blocker_after_edit(test, "takeover-bootstrap", "cluster.yaml", |file| {
+        remove_key(&mut file["config"]["cluster"], "takeover")
+    })?;
     expect_refusal(
         test,
         &format!("{APPLY} --bootstrap -o json"),

@@ -6,7 +6,7 @@ use machine_config::cluster_file::{ChartState, FieldChange};
 
 use super::observed::Survey;
 use super::plan::{self, Goal, Plan};
-use super::{ManagedCluster, survey};
+use super::{ManagedCluster, survey, takeover};
 use crate::args::ClusterPlanArgs;
 use crate::charts::record::{Chart, ChartRecord};
 use crate::charts::{Regenerate, changes, expiry_warning, rename_warning};
@@ -162,6 +162,7 @@ impl ManagedCluster {
                 continue;
             }
             let mut plan = plan::plan(goal, &survey);
+            Box::pin(takeover::block_second_cluster(&self.file, &mut plan)).await;
             if survey.takeover.is_some() {
                 // The findings of a takeover quote config values, which may come from encrypted files.
                 let texts = plan

@@ -2,6 +2,7 @@
 //! collect. `plan::takeover` evaluates the facts.
 
 mod image;
+mod missing_section;
 mod observe;
 mod observe_etcd;
 mod steps;
@@ -18,6 +19,7 @@ use machine_pki::{
 };
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
+pub(super) use missing_section::block_second_cluster;
 pub(super) use observe::extend_survey;
 
 use crate::cluster_file::ClusterFile;

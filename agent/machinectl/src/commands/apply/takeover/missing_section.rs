@@ -1,0 +1,70 @@
+//! Detects a cluster file that has a running cluster's imported keys, but no `cluster.takeover`.
+
+use machine_config::ClusterSecrets;
+use machine_pki::{CaKind, inspect_certificate};
+use serde_json::Value;
+
+use crate::cluster_file::ClusterFile;
+use crate::commands::apply::plan::{Action, Blocker, BlockerKind, Plan};
+use crate::live::{KubeClient, is_machined_node};
+
+/// Blocks the creation of a cluster if the endpoint accepts the file's keys and lists old Nodes.
+pub(in crate::commands::apply) async fn block_second_cluster(file: &ClusterFile, plan: &mut Plan) {
+    let adds_machines = plan
+        .steps
+        .iter()
+        .any(|step| matches!(step.action, Action::Enrol | Action::Bootstrap));
+    if plan.is_running || !adds_machines || !may_be_imported(&file.secrets) {
+        return;
+    }
+    if let Some(blocker) = list_nodes(file).await.as_deref().and_then(blocker_for) {
+        plan.blockers
+            .retain(|other| other.kind != BlockerKind::NeedsBootstrap);
+        plan.blockers.insert(0, blocker);
+    }
+}
+
+/// Generated CAs all start at the same time. A new cluster with such CAs does not wait for an
+/// endpoint that cannot respond yet.
+fn may_be_imported(secrets: &ClusterSecrets) -> bool {
+    let start = |kind| {
+        let facts = inspect_certificate(&secrets.ca(kind)?.issuing_certificate).ok()?;
+        Some(facts.not_before)
+    };
+    start(CaKind::Kubernetes) != start(CaKind::Machine)
+}
+
+async fn list_nodes(file: &ClusterFile) -> Option<Vec<Value>> {
+    let url = file.control_plane_config()?.control_plane_endpoint().url();
+    let kube = KubeClient::from_secrets(&file.secrets, &url).ok()?;
+    kube.list("/api/v1/nodes").await.ok()
+}
+
+fn blocker_for(nodes: &[Value]) -> Option<Blocker> {
+    nodes.iter().any(|node| !is_machined_node(node)).then(|| Blocker {
+        kind: BlockerKind::TakeoverBootstrap,
+        machine: None,
+        message: "a cluster with these keys already runs at cluster.controlPlaneEndpoint, but the file has no cluster.takeover".to_owned(),
+        next: "to join that cluster, restore cluster.takeover; for a separate cluster, use new secrets and another endpoint".to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use super::*;
+
+    #[test]
+    fn only_a_ca_from_another_time_counts_as_imported() {
+        let generate = |time| {
+            let text = machine_config::generate::generate_secrets_yaml(time).unwrap();
+            machine_config::parse_secrets_file(text.expose().as_bytes()).unwrap()
+        };
+        let now = SystemTime::now();
+        let mut secrets = generate(now);
+        assert!(!may_be_imported(&secrets));
+        secrets.kubernetes_ca = generate(now - Duration::from_secs(90)).kubernetes_ca;
+        assert!(may_be_imported(&secrets));
+    }
+}
