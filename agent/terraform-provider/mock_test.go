@@ -72,7 +72,7 @@ func mockDiffOrApply(args []string, definition cluster.Definition) (code int) {
 		report.Machines = append(report.Machines, machine)
 	}
 	if kind := os.Getenv("MOCK_BLOCKER"); kind != "" {
-		report.Blockers, report.Differs = []machinectl.Blocker{{Kind: kind}}, true
+		report.Blockers, report.Differs = []machinectl.Blocker{{Kind: kind, Machine: "cp1"}}, true
 	}
 	if args[0] == "apply" {
 		interrupts := make(chan os.Signal, 1)

@@ -125,3 +125,23 @@ func TestCreateResumesAfterAnInterruptAndATimeout(t *testing.T) {
 	w.set("MOCK_HANG=")
 	w.run(apply, 0, "1 added, 0 changed, 0 destroyed")
 }
+
+func TestReplacementIsRefusedWithAnotherMemberDownOrOutdatedFiles(t *testing.T) {
+	w := newWorkspace(t, "TF_VAR_names=cp1,cp2,cp3")
+	w.run(apply, 0)
+	w.set("TF_VAR_rebuilt=cp1", "MOCK_OFF=cp2")
+	w.run(plan+" -var=dhcp=true", 1, "Unsafe replacement", "cp1 is running")
+	w.set("MOCK_OFF=", "MOCK_BLOCKER=older-revision")
+	w.run(plan, 1, "Error: Cannot apply", "[older-revision]")
+	w.set("MOCK_BLOCKER=config-refused")
+	w.run(plan, 2, "will be replaced: cp1")
+}
+
+func TestGrowingTheControlPlaneAndChangingTimeoutsLeaveAnEmptyPlan(t *testing.T) {
+	w := newWorkspace(t, "TF_VAR_names=cp1", "TF_VAR_dhcp=true", "TF_VAR_kubeconfig=true")
+	w.run(apply, 0)
+	w.set("TF_VAR_names=cp1,cp2,cp3", "TF_VAR_timeout=10m")
+	w.run(apply, 0)
+	w.run(plan, 0)
+	w.expectApplies(bootstrap, "apply")
+}

@@ -103,3 +103,28 @@ func (t Transition) CheckQuorum() error {
 	}
 	return nil
 }
+
+// ReplacesQuorumMember reports whether a control plane or etcd machine is replaced.
+func (t Transition) ReplacesQuorumMember() bool {
+	return slices.ContainsFunc(t.Replaced, func(name string) bool { return t.previous.Machines[name].affectsQuorum() })
+}
+
+// CheckSurvivors refuses to replace a running control plane or etcd machine while another machine
+// with its role is down. The report describes the previous revision.
+func (t Transition) CheckSurvivors(report *machinectl.Report) error {
+	for _, name := range t.Replaced {
+		replaced := t.previous.Machines[name]
+		if !replaced.affectsQuorum() || !report.IsConfigured(name) {
+			continue
+		}
+		for _, other := range sortedNames(t.previous.Machines) {
+			entry := t.previous.Machines[other]
+			// An interrupted update may have removed a machine already.
+			isKept := t.Dropped[other].State == "" && t.next.Machines[other].isPresent()
+			if entry.isPresent() && isKept && entry.Role == replaced.Role && !report.IsConfigured(other) {
+				return fmt.Errorf("%s is running and would be replaced while %s is unreachable or has no config. That can lose etcd's quorum. Start or replace %[2]s first", name, other)
+			}
+		}
+	}
+	return nil
+}

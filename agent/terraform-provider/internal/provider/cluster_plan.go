@@ -24,6 +24,7 @@ const (
 // permanentBlockers fail a plan, because creating or starting VMs cannot resolve them.
 var permanentBlockers = []string{
 	"config-refused", "downgrade", "endpoint-removed", "chart-dropped", "revocation-dropped", "secrets-outdated",
+	"older-revision",
 }
 
 func (*clusterResource) ValidateConfig(ctx context.Context, req resource.ValidateConfigRequest, resp *resource.ValidateConfigResponse) {
@@ -60,13 +61,21 @@ func (r *clusterResource) ModifyPlan(ctx context.Context, req resource.ModifyPla
 		diags.AddWarning("Machines will be replaced: "+strings.Join(transition.Replaced, ", "),
 			"Their instance IDs change. The old VMs are not drained, and must be off before the new VMs enrol. To replace a running machine, add a machine under a new name and remove the old machine instead.")
 	}
+	ctx, cancel := context.WithTimeout(ctx, plan.timeout("read", defaultReadTimeout))
+	defer cancel()
+	if r.client != nil && transition.ReplacesQuorumMember() {
+		// The previous definition has known addresses, even if the new VM's address is unknown.
+		if current, err := r.client.Diff(ctx, state.request()); err != nil {
+			diags.AddWarning("Cannot check the other control plane and etcd machines", err.Error())
+		} else if failed(diags, unsafeReplacement, transition.CheckSurvivors(current)) {
+			return
+		}
+	}
 	if r.client == nil || plan.Definition.IsUnknown() || plan.BaseDir.IsUnknown() || plan.Reboot.IsUnknown() {
 		diags.AddWarning("Changes to the cluster are not known yet",
 			"The configuration has values that are known only after the apply, such as the addresses of new VMs. The definition is validated during the apply. Machines that it no longer lists will be drained and reset.")
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, plan.timeout("read", defaultReadTimeout))
-	defer cancel()
 	request := plan.request()
 	request.Bootstrap = req.State.Raw.IsNull()
 	report, err := r.diffTransition(ctx, request, &transition, plan.AllowGone.ValueBool())
@@ -81,8 +90,9 @@ func (r *clusterResource) ModifyPlan(ctx context.Context, req resource.ModifyPla
 
 func reportPreview(report *machinectl.Report, transition cluster.Transition, isCreate bool, diags *diag.Diagnostics) {
 	for _, blocker := range report.Blockers {
-		// A replacement VM may accept a config that the old VM refuses.
-		if slices.Contains(permanentBlockers, blocker.Kind) && !slices.Contains(transition.Replaced, blocker.Machine) {
+		// A replacement VM may accept a config or a version that the old VM refuses.
+		endsWithVM := (blocker.Kind == "config-refused" || blocker.Kind == "downgrade") && slices.Contains(transition.Replaced, blocker.Machine)
+		if slices.Contains(permanentBlockers, blocker.Kind) && !endsWithVM {
 			diags.AddError(cannotApply, cluster.DescribeProblems(report))
 			return
 		}
