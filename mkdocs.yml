@@ -45,6 +45,9 @@ nav:
       - comparison.md
       - operations/coming-from.md
       - operations/import-kubeadm.md
+      - operations/takeover.md
+      - operations/import-takeover.md
+      - terraform/guide.md
   - How-to guides:
       - Install:
           - operations/download.md
@@ -115,6 +118,10 @@ nav:
       - cluster-file-reference.md
       - cli-reference.md
       - api-reference.md
+      - terraform/provider.md
+      - terraform/cluster.md
+      - terraform/enrolment.md
+      - terraform/kubeconfig.md
       - operations/stages.md
       - operations/conditions.md
       - exit-codes.md
@@ -133,6 +140,7 @@ nav:
       - architecture/endpoint.md
       - architecture/kubelet-serving.md
       - architecture/static-pods.md
+      - architecture/takeover.md
       - threat-model.md
       - crash-matrix.md
       - decisions/README.md
