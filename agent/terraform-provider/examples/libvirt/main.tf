@@ -72,6 +72,8 @@ resource "machined_enrolment" "machine" {
   keepers  = { generation = each.value.generation }
 }
 
+# This needs mkisofs on the computer that applies. The seed is attached as an IDE drive, which the
+# machine type q35 does not support.
 resource "libvirt_cloudinit_disk" "seed" {
   for_each       = local.machines
   name           = "${local.unique_names[each.key]}.iso"
@@ -95,6 +97,8 @@ resource "libvirt_volume" "system" {
   }
 }
 
+# Changing vcpu, memory, cpu, firmware or disk replaces the VM. To resize a machine, add a machine
+# with the new size under a new name, and remove the old machine.
 resource "libvirt_domain" "machine" {
   for_each  = local.machines
   name      = local.unique_names[each.key]

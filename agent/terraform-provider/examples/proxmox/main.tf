@@ -65,6 +65,8 @@ resource "machined_enrolment" "machine" {
   network_config = local.network_configs[each.key]
 }
 
+# A refresh opens the local file and can fail if it is missing, even with ignore_changes. Keep the
+# seeds directory between runs, but outside Git, because each seed contains a private key.
 resource "proxmox_virtual_environment_file" "seed" {
   for_each     = local.machines
   node_name    = var.node
@@ -76,7 +78,7 @@ resource "proxmox_virtual_environment_file" "seed" {
   }
 
   lifecycle {
-    # The local file exists only on the computer that created it.
+    # A copied seed has a new modification time, which must not cause another upload.
     ignore_changes       = [source_file]
     replace_triggered_by = [machined_enrolment.machine[each.key].id]
   }

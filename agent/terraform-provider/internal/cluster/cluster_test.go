@@ -46,6 +46,43 @@ func TestOnlyChangedIDsReplaceMachinesAndQuorumIsKept(t *testing.T) {
 	}
 }
 
+func reportOf(running, skipped string) *machinectl.Report {
+	report := &machinectl.Report{Skipped: strings.Fields(skipped)}
+	for name := range strings.FieldsSeq(running) {
+		report.Machines = append(report.Machines, machinectl.Machine{Name: name, Status: "configured"})
+	}
+	return report
+}
+
+func TestRunningMemberIsReplacedOnlyAfterADroppedMemberHasLeft(t *testing.T) {
+	transition := Compare(revision("c1=a c2 c3 w1"), revision("c1=b c2"))
+	for name, test := range map[string]struct {
+		current, preview *machinectl.Report
+		isSafe           bool
+	}{
+		"dead":       {reportOf("c1 c2", "c3"), reportOf("c1 c2", "c3"), false},
+		"running":    {reportOf("c1 c2 c3", ""), reportOf("c1 c2 c3", ""), false},
+		"no preview": {reportOf("c1 c2", "c3"), nil, false},
+		"has left":   {reportOf("c1 c2", "c3 w1"), reportOf("c1 c2", "w1"), true},
+	} {
+		if err := transition.CheckSurvivors(test.current, test.preview); (err == nil) != test.isSafe {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestRunningVMIsNotReplacedButAnInterruptedReplacementResumes(t *testing.T) {
+	for _, test := range []struct {
+		id, running string
+		isSafe      bool
+	}{{UnknownID, "w1", false}, {UnknownID, "", true}, {"b", "w1", true}} {
+		transition := Compare(revision("w1=a"), Revision{InstanceIDs: map[string]string{"w1": test.id}})
+		if err := transition.CheckStopped(reportOf(test.running, "")); (err == nil) != test.isSafe {
+			t.Errorf("%+v: %v", test, err)
+		}
+	}
+}
+
 func TestUnknownDefinitionDropsNothingButItsIDsAreChecked(t *testing.T) {
 	transition := Compare(revision("c1=a c2=a c3"), Revision{InstanceIDs: map[string]string{"c1": UnknownID, "c2": UnknownID}})
 	if len(transition.Dropped) != 0 || transition.CheckQuorum() == nil {

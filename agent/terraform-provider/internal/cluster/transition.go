@@ -104,14 +104,22 @@ func (t Transition) CheckQuorum() error {
 	return nil
 }
 
-// ReplacesQuorumMember reports whether a control plane or etcd machine is replaced.
-func (t Transition) ReplacesQuorumMember() bool {
-	return slices.ContainsFunc(t.Replaced, func(name string) bool { return t.previous.Machines[name].affectsQuorum() })
+// CheckStopped refuses to replace a running VM, whose disks would be destroyed without a drain. An
+// unknown ID shows that the new VM does not exist yet. If the ID is known, the machine that
+// responds may be the new VM of an interrupted update. The report describes the previous revision.
+func (t Transition) CheckStopped(report *machinectl.Report) error {
+	for _, name := range t.Replaced {
+		if t.next.InstanceIDs[name] == UnknownID && report.IsConfigured(name) {
+			return fmt.Errorf("%s is running, and its VM would be destroyed without a drain, together with the data on its disks. Add a machine under a new name and remove %[1]s, or shut the VM down first. An instance ID that is unknown while planning counts as changed", name)
+		}
+	}
+	return nil
 }
 
 // CheckSurvivors refuses to replace a running control plane or etcd machine while another machine
-// with its role is down. The report describes the previous revision.
-func (t Transition) CheckSurvivors(report *machinectl.Report) error {
+// with its role is down or is being removed. The report describes the previous revision. The
+// preview describes the transition, and is nil if it is not available.
+func (t Transition) CheckSurvivors(report, preview *machinectl.Report) error {
 	for _, name := range t.Replaced {
 		replaced := t.previous.Machines[name]
 		if !replaced.affectsQuorum() || !report.IsConfigured(name) {
@@ -119,9 +127,16 @@ func (t Transition) CheckSurvivors(report *machinectl.Report) error {
 		}
 		for _, other := range sortedNames(t.previous.Machines) {
 			entry := t.previous.Machines[other]
-			// An interrupted update may have removed a machine already.
+			if !entry.isPresent() || entry.Role != replaced.Role {
+				continue
+			}
 			isKept := t.Dropped[other].State == "" && t.next.Machines[other].isPresent()
-			if entry.isPresent() && isKept && entry.Role == replaced.Role && !report.IsConfigured(other) {
+			// An interrupted update may have removed a machine already.
+			hasLeft := preview != nil && !preview.IsConfigured(other) && !slices.Contains(preview.Skipped, other)
+			if !isKept && !hasLeft {
+				return fmt.Errorf("%s is running and would be replaced in the run that removes %s. That can lose etcd's quorum. Make these changes in separate runs", name, other)
+			}
+			if isKept && !report.IsConfigured(other) {
 				return fmt.Errorf("%s is running and would be replaced while %s is unreachable or has no config. That can lose etcd's quorum. Start or replace %[2]s first", name, other)
 			}
 		}

@@ -59,33 +59,40 @@ func (r *clusterResource) ModifyPlan(ctx context.Context, req resource.ModifyPla
 	}
 	if len(transition.Replaced) > 0 {
 		diags.AddWarning("Machines will be replaced: "+strings.Join(transition.Replaced, ", "),
-			"Their instance IDs change. The old VMs are not drained, and must be off before the new VMs enrol. To replace a running machine, add a machine under a new name and remove the old machine instead.")
+			"Their instance IDs change. The old VMs are not drained, lose the data on their disks, and must be off before the new VMs enrol. To replace a running machine, add a machine under a new name and remove the old machine instead.")
 	}
 	ctx, cancel := context.WithTimeout(ctx, plan.timeout("read", defaultReadTimeout))
 	defer cancel()
-	if r.client != nil && transition.ReplacesQuorumMember() {
-		// The previous definition has known addresses, even if the new VM's address is unknown.
-		if current, err := r.client.Diff(ctx, state.request()); err != nil {
-			diags.AddWarning("Cannot check the other control plane and etcd machines", err.Error())
-		} else if failed(diags, unsafeReplacement, transition.CheckSurvivors(current)) {
-			return
-		}
+	preview := r.preview(ctx, plan, transition, req.State.Raw.IsNull(), diags)
+	if r.client == nil || len(transition.Replaced) == 0 || diags.HasError() {
+		return
 	}
+	// The previous definition has known addresses, even if the new VM's address is unknown.
+	if current, err := r.client.Diff(ctx, state.request()); err != nil {
+		diags.AddWarning("Cannot check whether the replacement is safe", err.Error())
+	} else if !failed(diags, unsafeReplacement, transition.CheckSurvivors(current, preview)) {
+		failed(diags, "Cannot replace a running machine", transition.CheckStopped(current))
+	}
+}
+
+// preview describes the planned changes. It returns nil if machinectl cannot report them.
+func (r *clusterResource) preview(ctx context.Context, plan clusterModel, transition cluster.Transition, isCreate bool, diags *diag.Diagnostics) *machinectl.Report {
 	if r.client == nil || plan.Definition.IsUnknown() || plan.BaseDir.IsUnknown() || plan.Reboot.IsUnknown() {
 		diags.AddWarning("Changes to the cluster are not known yet",
 			"The configuration has values that are known only after the apply, such as the addresses of new VMs. The definition is validated during the apply. Machines that it no longer lists will be drained and reset.")
-		return
+		return nil
 	}
 	request := plan.request()
-	request.Bootstrap = req.State.Raw.IsNull()
+	request.Bootstrap = isCreate
 	report, err := r.diffTransition(ctx, request, &transition, plan.AllowGone.ValueBool())
 	if failure, ok := errors.AsType[*machinectl.Failure](err); ok && failure.Code != machinectl.ExitUnreachable {
 		diags.AddError(invalidDefinition, err.Error())
 	} else if err != nil {
 		diags.AddWarning("Cannot preview the changes to the cluster", err.Error())
 	} else if !failed(diags, unsafeReplacement, transition.CheckQuorum()) {
-		reportPreview(report, transition, request.Bootstrap, diags)
+		reportPreview(report, transition, isCreate, diags)
 	}
+	return report
 }
 
 func reportPreview(report *machinectl.Report, transition cluster.Transition, isCreate bool, diags *diag.Diagnostics) {
