@@ -30,7 +30,7 @@ const EXAMPLES: &[CommandExamples] = &[
     ("gen schema", &["machinectl gen schema -o machined.schema.json"]),
     ("gen prometheus", &["machinectl gen prometheus --secrets demo/secrets.yaml -o monitoring"]),
     ("import", &["machinectl import kubeadm kubeadm.yaml", "machinectl import talos controlplane.yaml"]),
-    ("import kubeadm", &["machinectl import kubeadm kubeadm.yaml --hostname cp1 --endpoint 192.0.2.10", "machinectl import kubeadm --takeover --pki old/pki --manifests old/manifests --kubeconfig old/admin.conf"]),
+    ("import kubeadm", &["machinectl import kubeadm kubeadm.yaml --hostname cp1 --endpoint 192.0.2.10", "machinectl import kubeadm --takeover --pki pki --manifests manifests --kubeconfig admin.conf"]),
     ("import talos", &["machinectl import talos controlplane.yaml --hostname cp1", "machinectl import talos --takeover controlplane.yaml --kubeconfig kubeconfig"]),
     ("takeover", &["machinectl takeover status", "machinectl takeover retire old-worker1"]),
     ("takeover status", &["machinectl takeover status", "machinectl takeover status -f prod/cluster.yaml -o json"]),
