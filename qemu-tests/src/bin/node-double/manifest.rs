@@ -9,6 +9,9 @@ use sha2::{Digest, Sha256};
 
 const LOGS: &str = "/var/log/pods";
 
+/// The directory at which a real kubelet mounts a component's extra files.
+const COMPONENT_FILES: &str = "/etc/kubernetes/files";
+
 /// The termination grace period, in seconds, if the manifest sets none.
 const DEFAULT_GRACE_SECONDS: u64 = 30;
 
@@ -49,7 +52,12 @@ impl PodSpec {
         let name = text("/metadata/name").context("the pod has no name")?;
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname")?;
         let hash = || data_encoding::HEXLOWER.encode(&Sha256::digest(manifest)[..16]);
-        let words = list("/spec/containers/0/command").filter_map(Value::as_str);
+        // Pods have no mount namespace here, so flags must name the host's copy of the extra files.
+        let files = list("/spec/volumes").find(|volume| volume["name"] == "machined-files");
+        let files = files.and_then(|volume| volume["hostPath"]["path"].as_str());
+        let words = list("/spec/containers/0/command")
+            .filter_map(Value::as_str)
+            .map(|word| word.replace(COMPONENT_FILES, files.unwrap_or(COMPONENT_FILES)));
         let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64();
         Ok(Self {
             name: name.to_owned(),
