@@ -191,6 +191,15 @@ impl CrashingSettingsFallback {
         generation: u64,
     ) -> MachineConfig {
         let fallback = self.fallback_generation(component, generation);
+        // During a takeover, the extra settings hold the old cluster's token issuer, authorization
+        // and admission. A component without them must not serve that cluster.
+        let serves_cluster = matches!(
+            component,
+            ComponentKind::ApiServer | ComponentKind::ControllerManager | ComponentKind::Scheduler
+        );
+        if serves_cluster && fallback.is_none() && config.takeover().is_some() {
+            return config;
+        }
         config.with_component_extra_settings_from(
             component,
             fallback.as_ref().map(|entry| &entry.bundle.config),

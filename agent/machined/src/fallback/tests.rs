@@ -270,6 +270,34 @@ fn earlier_crashes_do_not_count_against_the_fallback_settings() {
 }
 
 #[test]
+fn api_server_never_drops_its_imported_settings_during_a_takeover() {
+    let (_scratch, _ledger, fallback) = machine();
+    let takeover = r#"takeover: {etcdVersion: "3.6", machines: [{name: old1, address: 192.0.2.11, role: controlplane}]}"#;
+    for (section, is_kept) in [(takeover, true), ("", false)] {
+        let (_, secrets) = cluster().control_plane.rsplit_once("\n---\n").unwrap();
+        let text = format!(
+            "apiVersion: machined/v1
+kind: MachineConfig
+machine: {{role: controlplane, hostname: cp1}}
+cluster:
+  name: demo
+  id: 0123456789abcdef
+  controlPlaneEndpoint: api.demo.example
+  kubernetesVersion: v1.36
+  networkAddon: none
+  apiServer: {{extraArgs: {{api-audiences: old}}}}
+  {section}
+---
+{secrets}"
+        );
+        let bundle = machine_config::parse_and_validate(text.as_bytes()).unwrap();
+        let config = bundle.config;
+        let used = fallback.with_fallback_settings(config.clone(), ComponentKind::ApiServer, 1);
+        assert_eq!(used == config, is_kept);
+    }
+}
+
+#[test]
 fn crash_without_extra_settings_causes_no_fallback() {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
