@@ -79,11 +79,11 @@ mod tests {
         };
         let mut paths = Vec::new();
         for (configured, expected) in [
-            (["A", "", ""], vec!["A", "identity"]),
-            (["A", "B", ""], vec!["A", "B", "identity"]),
-            (["B", "", "A"], vec!["B", "A", "identity"]),
+            (["A=", "", ""], vec!["A=", "identity"]),
+            (["A=", "B=", ""], vec!["A=", "B=", "identity"]),
+            (["B=", "", "A="], vec!["B=", "A=", "identity"]),
             // The cluster's first key has been distributed but does not encrypt yet.
-            (["", "A", ""], vec!["identity", "A"]),
+            (["", "A=", ""], vec!["identity", "A="]),
         ] {
             let file = encryption_config(&keys(configured), false).unwrap();
             let lines = file.content.expose().lines().map(str::trim);
