@@ -9,7 +9,7 @@ folder=$cache_root/earlier-agent/$commit
 if [ ! -x "$folder/machinectl" ]; then
     log "building the agent and machinectl of $commit, once: about 10 min"
     mkdir -p "$folder/source"
-    git -C "$repository" archive $commit | tar -C "$folder/source" -xm
+    git -C "$repository" archive "$commit" | tar -C "$folder/source" -xm
     (cd "$folder/source" && CARGO_TARGET_DIR=target cargo build --quiet --profile image -p machined -p machined-offsite -p machinectl)
     # machinectl comes last, because it marks the build as complete.
     mv "$folder"/source/target/image/{machined,machined-offsite,machinectl} "$folder/"
