@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::etcd::maintenance_lock::{MaintenanceLock, ObservedLock};
 use crate::etcd::membership::{EtcdMembershipRecord, MemberId};
 use crate::etcd::operation::RecoverySource;
+use crate::network::tunnel::{TunnelDevice, TunnelPeer, TunnelPublicKey};
 use crate::reconcile::extra_settings::ExtraSettingsHistory;
 use crate::reconcile::observed::{PodRoute, StoppedControlPlanePods};
 use crate::render::files::RenderedFile;
@@ -146,6 +147,21 @@ pub enum Action {
         /// The routes to delete.
         remove: Vec<PodRoute>,
     },
+    /// Creates or updates the pod network's WireGuard device, and generates the node's key if there
+    /// is none. Existing peers and their sessions are kept.
+    SetTunnel {
+        /// The device's MTU, addresses and routes. Other addresses and routes are removed.
+        device: TunnelDevice,
+    },
+    /// Updates the peers of the WireGuard device. Peers in neither list are not changed.
+    SetTunnelPeers {
+        /// The peers to create or update.
+        set: Vec<TunnelPeer>,
+        /// The peers to delete.
+        remove: Vec<TunnelPublicKey>,
+    },
+    /// Deletes the node's WireGuard key and device.
+    RemoveTunnel,
     /// Cordons this machine's node and evicts as many pods as possible within one minute.
     DrainNode {
         /// The name of the Kubernetes node.

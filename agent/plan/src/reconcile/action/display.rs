@@ -5,6 +5,7 @@ use std::fmt;
 use super::Action;
 use crate::etcd::maintenance_lock::is_lock_renewal;
 use crate::etcd::operation::RecoverySource;
+use crate::network::tunnel::TUNNEL_DEVICE;
 use crate::reconcile::observed::StoppedControlPlanePods;
 use crate::reconcile::serving::sanitize_for_display;
 
@@ -37,6 +38,10 @@ impl Action {
             | Self::UncordonNode { name } => format!("node {name}"),
             Self::SetRoutes { add, remove } => {
                 format!("routes to {} nodes' pods", add.len().max(remove.len()))
+            }
+            Self::SetTunnel { .. } | Self::RemoveTunnel => format!("interface {TUNNEL_DEVICE}"),
+            Self::SetTunnelPeers { set, remove } => {
+                pluralize(set.len() + remove.len(), "WireGuard peer")
             }
             Self::ApproveServing { name, .. } | Self::TellServing { name, .. } => {
                 format!("certificate request {}", sanitize_for_display(name))
@@ -110,6 +115,9 @@ impl fmt::Display for Action {
                 let nodes = pluralize(add.len().max(remove.len()), "node");
                 write!(f, "set routes to the pods of {nodes}")
             }
+            Self::SetTunnel { .. } => write!(f, "configure the WireGuard {object}"),
+            Self::SetTunnelPeers { .. } => write!(f, "update {object}"),
+            Self::RemoveTunnel => write!(f, "remove the WireGuard {object} and its key"),
             Self::DrainNode { .. } => write!(f, "drain {object}"),
             Self::UncordonNode { .. } => write!(f, "uncordon {object}"),
             Self::ApproveServing { node, .. } => {

@@ -9,6 +9,7 @@ use machine_pki::{CertificateFacts, Secret};
 use serde::{Serialize, Serializer};
 
 use crate::health::probe::Probe;
+use crate::network::tunnel::ObservedTunnel;
 use crate::storage::disk_space::FileSystemSpace;
 
 /// The observed state of the host, including its addresses, files and systemd units.
@@ -39,6 +40,10 @@ pub struct ObservedHost {
     pub units: BTreeMap<String, Probe<ObservedUnit>>,
     /// The kernel routes that the agent has created.
     pub routes: Probe<Vec<PodRoute>>,
+    /// The pod network's WireGuard device. Observed even if the config has no tunnel, so that a
+    /// leftover device is removed.
+    #[serde(skip)]
+    pub tunnel: Probe<ObservedTunnel>,
     /// The size and free space of file systems, by mount point.
     pub file_systems: BTreeMap<String, Probe<FileSystemSpace>>,
     /// Whether this is a trial boot that has not passed its health checks yet. If so, the machine

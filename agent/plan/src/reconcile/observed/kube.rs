@@ -10,6 +10,7 @@ use machine_pki::CsrFacts;
 use serde::Serialize;
 
 use crate::health::probe::Probe;
+use crate::network::tunnel::PublishedTunnelKey;
 
 /// The observed state of the Kubernetes components on this machine, and of the objects read from
 /// the API server.
@@ -185,6 +186,12 @@ pub struct ObservedPeerNode {
     /// Whether the node requests the taint for a missing extension, if that differs from its taints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests_extension_taint: Option<bool>,
+    /// When the node was registered, in Unix seconds; 0 if unknown.
+    #[serde(skip)]
+    pub registered: i64,
+    /// The WireGuard public key in the node's annotation.
+    #[serde(skip)]
+    pub tunnel_key: PublishedTunnelKey,
     /// The node's InternalIP addresses.
     pub addresses: Vec<IpAddr>,
     /// The pod CIDRs that the controller manager assigned to the node.
