@@ -6,25 +6,28 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use etcd_client::{Client, GetOptions};
-use futures_util::{StreamExt, TryStreamExt};
+use etcd_client::{Client, GetOptions, KvClient};
 use machine_config::{EncryptionKeys, Endpoint, MachineConfig};
 use machine_plan::etcd::snapshot::EncryptedValue;
 use tokio::time::Instant;
+use tonic::Code;
 
 use super::EtcdClient;
 use super::connection::with_timeout;
 use crate::etcd::EtcdError;
 use decrypt::is_readable;
 
-/// How many Secrets are read concurrently. Each can be up to a megabyte.
-const CONCURRENT_READS: usize = 8;
+/// The number of values per request. Each value can be up to a megabyte.
+const VALUE_PAGE_SIZE: usize = 128;
 
-/// How many key names are requested per page.
-const LIST_PAGE_SIZE: i64 = 5000;
+/// Limits the agent's memory use. A larger page is requested again in [`PAGE_PARTS`] parts.
+const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
+const PAGE_PARTS: usize = 16;
 
-/// The timeout for scanning all Secrets. Ten thousand take a few seconds, and `machinectl` waits
-/// for 30 seconds.
+/// The number of key names per request.
+const LIST_PAGE_SIZE: i64 = 10_000;
+
+/// The timeout for the whole scan. `machinectl` waits for 30 seconds.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The API server's default prefix for etcd keys, which `--etcd-prefix` overrides.
@@ -92,38 +95,55 @@ async fn scan(
     range: ScanRange<'_>,
     deadline: Instant,
 ) -> Result<Vec<String>, EtcdError> {
-    let (rules, prefix) = (keys.api_server_rules(false), range.secrets_prefix);
-    let all = async {
-        let names = list_keys(&mut client.clone(), range.prefix).await?;
-        let read = names.into_iter().map(|name| {
-            let (mut client, rules) = (client.clone(), &rules);
-            async move {
-                let response = with_timeout(client.get(name.clone(), None)).await?;
-                // Ignore a Secret that was deleted after it was listed.
-                let unreadable = response
-                    .kvs()
-                    .first()
-                    .is_some_and(|kv| !is_readable(rules, prefix, kv.key(), kv.value()));
-                Ok::<_, EtcdError>(unreadable.then_some(name))
-            }
-        });
-        let read = futures_util::stream::iter(read).buffered(CONCURRENT_READS);
-        let unreadable: Vec<_> = read
-            .try_filter_map(async |unreadable| Ok(unreadable))
-            .try_collect()
-            .await?;
-        let short = |name: &Vec<u8>| {
-            let name = String::from_utf8_lossy(name);
-            name.strip_prefix(prefix).unwrap_or(&name).to_owned()
-        };
-        Ok(unreadable.iter().map(short).collect())
-    };
+    let mut client = client
+        .kv_client()
+        .max_decoding_message_size(MAX_RESPONSE_BYTES);
+    let all = Box::pin(find_undecryptable(&mut client, keys, range));
     let result = tokio::time::timeout_at(deadline, all).await;
     result.unwrap_or_else(|_| {
         Err(EtcdError::SecretScanTimeout {
             seconds: SCAN_TIMEOUT.as_secs(),
         })
     })
+}
+
+/// Lists the key names first, so that each page of values is a closed range. With a limit instead,
+/// etcd would count all remaining keys for every page.
+async fn find_undecryptable(
+    client: &mut KvClient,
+    keys: &EncryptionKeys,
+    range: ScanRange<'_>,
+) -> Result<Vec<String>, EtcdError> {
+    let (rules, prefix) = (keys.api_server_rules(false), range.secrets_prefix);
+    let names = list_keys(client, range.prefix).await?;
+    let mut pages: Vec<_> = names.chunks(VALUE_PAGE_SIZE).rev().collect();
+    let mut unreadable = Vec::new();
+    while let Some(page) = pages.pop() {
+        let (Some(first), Some(last)) = (page.first(), page.last()) else {
+            continue;
+        };
+        let options = GetOptions::new().with_range(key_after(last));
+        let response = match with_timeout(client.get(first.as_slice(), Some(options))).await {
+            Err(etcd_client::Error::GRpcStatus(status))
+                if status.code() == Code::OutOfRange && page.len() > 1 =>
+            {
+                pages.extend(page.chunks(page.len().div_ceil(PAGE_PARTS)).rev());
+                continue;
+            }
+            response => response?,
+        };
+        for kv in response.kvs() {
+            if !is_readable(&rules, prefix, kv.key(), kv.value()) {
+                let name = String::from_utf8_lossy(kv.key());
+                unreadable.push(name.strip_prefix(prefix).unwrap_or(&name).to_owned());
+            }
+        }
+    }
+    Ok(unreadable)
+}
+
+fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
 }
 
 /// Returns the values from an etcd database file that an API server with `keys` could not read.
@@ -145,13 +165,13 @@ pub fn filter_undecryptable<'a>(
     data.iter().filter(is_unreadable).collect()
 }
 
-async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, EtcdError> {
+async fn list_keys(client: &mut KvClient, prefix: &str) -> Result<Vec<Vec<u8>>, EtcdError> {
     let mut names: Vec<Vec<u8>> = Vec::new();
     // The range ends just after the prefix: `0` is the byte after `/`.
     let end = format!("{}0", prefix.trim_end_matches('/'));
     loop {
         let from = match names.last() {
-            Some(last) => [last.as_slice(), &[0]].concat(),
+            Some(last) => key_after(last),
             None => prefix.as_bytes().to_vec(),
         };
         let options = GetOptions::new()
@@ -165,6 +185,9 @@ async fn list_keys(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, Et
         }
     }
 }
+
+#[cfg(test)]
+mod real;
 
 #[cfg(test)]
 mod tests {
