@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use machine_pki::{
-    CaKind, CertificateAuthority, RecoveryKey, Secret, recovery_secret_from_private_key,
+    CaKind, CertificateAuthority, RecoveryKey, Secret, inspect_certificate,
+    recovery_secret_from_private_key,
 };
 
 use crate::encryption_rules::EncryptionRules;
@@ -178,6 +179,17 @@ impl ClusterSecrets {
         }
     }
 
+    /// Whether another tool may have created the Kubernetes CA. CAs that were generated together
+    /// become valid at the same time.
+    #[must_use]
+    pub fn may_be_imported(&self) -> bool {
+        let start = |kind| {
+            let facts = inspect_certificate(&self.ca(kind)?.issuing_certificate).ok()?;
+            Some(facts.not_before)
+        };
+        start(CaKind::Kubernetes) != start(CaKind::Machine)
+    }
+
     /// Loads the CA of the given kind for signing. Returns `None` if the machine lacks the CA key,
     /// as workers do.
     #[must_use]
@@ -237,5 +249,23 @@ impl ClusterSecrets {
         let registries = self.registries.values();
         let registries = registries.filter_map(|client| client.user.as_ref());
         registries.chain(&self.proxy).chain(&self.backup_store)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn only_a_ca_from_another_time_counts_as_imported() {
+        let generate = |time| {
+            let text = crate::generate::generate_secrets_yaml(time).unwrap();
+            crate::parse_secrets_file(text.expose().as_bytes()).unwrap()
+        };
+        let now = SystemTime::now();
+        let mut secrets = generate(now);
+        assert!(!secrets.may_be_imported());
+        secrets.kubernetes_ca = generate(now - Duration::from_secs(90)).kubernetes_ca;
+        assert!(secrets.may_be_imported());
     }
 }

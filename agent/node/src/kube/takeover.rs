@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use machine_plan::formats::os_version::OsVersion;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::{
     Adoption, OldDnsDecision, UserEditableObject, decide_adoption, decide_old_dns,
-    format_kind_and_name, object_key, takeover_marker,
+    format_kind_and_name, object_key, old_nodes_hint, takeover_marker,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -20,11 +23,34 @@ use super::{
     PatchType,
 };
 
-/// How long one reconcile pass waits for the first new CoreDNS pod. Later passes continue the wait.
+/// Limits one reconcile pass's wait for the first new CoreDNS pod. Later passes continue the wait.
 const DNS_WAIT: Duration = Duration::from_secs(20);
 const DNS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+const CONTROL_PLANES_PATH: &str =
+    "/api/v1/nodes?labelSelector=node-role.kubernetes.io%2Fcontrol-plane";
+
 impl KubeApi {
+    /// Returns the name of a control plane that runs another OS, according to the first of the
+    /// `servers` that lists the Nodes.
+    pub(crate) async fn find_old_control_plane(servers: Vec<ClusterAccess>) -> Probe<String> {
+        let mut requests = FuturesUnordered::new();
+        for access in servers {
+            requests.push(async move {
+                let client = Self::default().client(&access)?;
+                list_old_nodes(&client, CONTROL_PLANES_PATH).await
+            });
+        }
+        let mut last_error = KubeError::NoResponse;
+        while let Some(response) = requests.next().await {
+            match response {
+                Ok(names) => return names.into_iter().next().map_or(Probe::Absent, Probe::Seen),
+                Err(error) => last_error = error,
+            }
+        }
+        Probe::Unreadable(last_error.to_string())
+    }
+
     /// Creates those of the objects that do not exist. If an object is rejected, the rest are still
     /// created and the first error is returned.
     pub async fn create_missing_objects(
@@ -69,10 +95,12 @@ impl KubeApi {
     ) -> Result<(), NodeError> {
         let mut cluster = ObjectClient::new(self, access)?;
         let marker = cluster.read(&takeover_marker()).await?;
-        let old_node = cluster.find_old_node(marker.is_some()).await;
-        if let Some(name) = old_node.map_err(|why| apply_error(why.to_string()))? {
+        let old_nodes = cluster.find_old_nodes(marker.is_some()).await;
+        let old_nodes = old_nodes.map_err(|why| apply_error(why.to_string()))?;
+        if let Some(name) = old_nodes.first() {
             return Err(apply_error(format!(
-                "Node {name} does not run machined and needs the existing add-ons; add cluster.takeover to this machine's config until that Node is retired"
+                "Node {name} does not run machined and needs the existing add-ons; {}",
+                old_nodes_hint(&old_nodes)
             )));
         }
         let Some(marker) = marker else {
@@ -94,6 +122,16 @@ impl KubeApi {
         Box::pin(cluster.delete_old_dns(&addons)).await?;
         cluster.delete(&marker).await
     }
+}
+
+async fn list_old_nodes(client: &KubeClient, path: &str) -> Result<Vec<String>, KubeError> {
+    let nodes = client.get::<ObjectList<NodeObject>>(path).await?.items();
+    Ok(nodes
+        .iter()
+        .map(NodeObject::to_observed_peer)
+        .filter(|node| node.runs_other_os)
+        .map(|node| node.name)
+        .collect())
 }
 
 fn apply_error(why: String) -> NodeError {
@@ -142,22 +180,16 @@ impl ObjectClient {
         self.client.patch(&path, PatchType::Apply, object).await
     }
 
-    /// Returns the name of a Node that depends on another tool's add-ons. Outside a takeover, that
-    /// can only be a control plane of a cluster in which no agent has applied objects yet.
-    async fn find_old_node(&self, in_takeover: bool) -> Result<Option<String>, KubeError> {
-        if !in_takeover && !AppliedObjectsRecord::read(&self.client).await?.is_empty() {
-            return Ok(None);
+    /// Returns the names of the Nodes that depend on another tool's add-ons. Outside a takeover, these
+    /// can only be control planes of a cluster in which no agent has applied objects yet.
+    async fn find_old_nodes(&self, in_takeover: bool) -> Result<Vec<String>, KubeError> {
+        if in_takeover {
+            list_old_nodes(&self.client, NODES_PATH).await
+        } else if AppliedObjectsRecord::read(&self.client).await?.is_empty() {
+            list_old_nodes(&self.client, CONTROL_PLANES_PATH).await
+        } else {
+            Ok(Vec::new())
         }
-        let nodes = self
-            .client
-            .get::<ObjectList<NodeObject>>(NODES_PATH)
-            .await?
-            .items();
-        Ok(nodes
-            .iter()
-            .map(NodeObject::to_observed_peer)
-            .find(|node| node.runs_other_os && (in_takeover || node.control_plane))
-            .map(|node| node.name))
     }
 
     /// Takes over the existing objects of the add-on that `workload` runs, and copies the existing

@@ -22,6 +22,7 @@ pub struct BackgroundApiServerProbes {
     node: BackgroundProbe<ObservedNode>,
     peers: BackgroundProbe<Arc<[ObservedPeerNode]>>,
     control_planes: BackgroundProbe<Vec<IpAddr>>,
+    old_control_plane: BackgroundProbe<String>,
 }
 
 impl Node {
@@ -123,6 +124,28 @@ impl Node {
             .poll_or_start(request, |_| true)
             .await?;
         Some(response.seen().cloned().unwrap_or_default())
+    }
+
+    /// Returns the name of a control plane that runs another OS. Queries the `control_planes` as well
+    /// as the endpoint, because a machine can join while the endpoint is down.
+    pub(super) async fn fetch_old_control_plane(
+        &self,
+        config: &MachineConfig,
+        control_planes: &[IpAddr],
+    ) -> Probe<String> {
+        let mut servers = vec![ClusterAccess::admin_via_cluster_endpoint(config)];
+        servers.extend(
+            control_planes
+                .iter()
+                .map(|ip| ClusterAccess::new(config, *ip)),
+        );
+        let request = KubeApi::find_old_control_plane(servers);
+        let observed = self
+            .api_probes
+            .old_control_plane
+            .poll_or_start(request, |_| true)
+            .await;
+        observed.unwrap_or_else(pending_response)
     }
 
     /// Whether to use the cluster's endpoint instead of the local API server. A control plane that

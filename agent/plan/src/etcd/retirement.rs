@@ -19,7 +19,7 @@ pub fn is_member_of_machine(
     member_name == machine_name || peers.any(|ip| addresses.contains(&ip))
 }
 
-/// How to remove an old machine's etcd member.
+/// The decision on a request to remove an old machine's etcd member.
 #[derive(Debug, PartialEq, Eq)]
 pub enum MemberRemoval<'a> {
     /// Take the maintenance lock for the member first, replacing this record.

@@ -92,8 +92,9 @@ pub use objects::{
     ManifestError, ObjectRemovedFromConfig, OldDnsDecision, TOKEN_SECRET_TYPE, TOKEN_USAGES,
     UserEditableObject, addon_objects, decide_adoption, decide_apply, decide_old_dns,
     find_manifest_config_key, format_kind_and_name, is_token_id, kubeadm_cluster_objects,
-    kubeadm_join_command, object_key, objects_removed_from_config, parse_user_manifests,
-    takeover_marker, token_secret_name, unwanted_addon_objects, user_editable_objects,
+    kubeadm_join_command, object_key, objects_removed_from_config, old_nodes_hint,
+    parse_user_manifests, takeover_marker, token_secret_name, unwanted_addon_objects,
+    user_editable_objects,
 };
 pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};

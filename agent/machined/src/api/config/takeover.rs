@@ -3,7 +3,8 @@
 use machine_config::MachineConfig;
 use machine_node::ledger::Ledger;
 use machine_plan::reconcile::config_change::takeover::{
-    ClusterMachines, check_same_minor_versions, check_section_added, check_section_removed,
+    ClusterMachines, check_same_minor_versions, check_section_added, check_section_is_permanent,
+    check_section_removed,
 };
 use tonic::Status;
 
@@ -24,6 +25,8 @@ pub(super) async fn check_takeover_change(
     if !old.role().is_control_plane() {
         return Ok(());
     }
+    check_section_is_permanent(old.takeover(), new.takeover(), try_mode)
+        .map_err(convert::config_conflict_status)?;
     // Until its API server has run, a machine accepts the corrections that it needs to join.
     let has_joined = ledger.pinned_versions().is_kubernetes_pinned()
         || matches!(ledger.bootstrap_operation(), Ok(Some(_)));

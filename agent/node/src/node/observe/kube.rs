@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
-use machine_config::Role;
+use machine_config::{ClusterSecrets, Role};
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::KubeletServingCsr;
 use machine_plan::reconcile::observed::{
@@ -28,6 +28,7 @@ pub(super) struct KubeProbeResults {
     api_server: Probe<()>,
     endpoint: Probe<()>,
     minors: (Option<u16>, Option<u16>),
+    old_control_plane: Probe<String>,
     node: Probe<ObservedNode>,
     peers: Probe<Arc<[ObservedPeerNode]>>,
     serving: Probe<Arc<[KubeletServingCsr]>>,
@@ -44,13 +45,14 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbe
             .certificate_requests
             .probe_client_certificate(folder, name, SystemTime::now());
     let (serving, serving_reported) = machine.kube.pending_serving_csrs();
-    let (api_server, endpoint, minors, node, peers, pending_pods) = futures_util::join!(
+    let (api_server, endpoint, minors, old_control_plane, node, peers, pending_pods) = futures_util::join!(
         probe_if(
             role.is_control_plane(),
             machine.probe_local_api_server(entry)
         ),
         probe_endpoint(context, &certificate),
         Box::pin(query_minors(context)),
+        Box::pin(probe_old_control_plane(context)),
         // A machine without a Node has no API server to query about Nodes.
         probe_if(
             role.is_kubernetes_node(),
@@ -70,6 +72,7 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbe
         api_server,
         endpoint,
         minors,
+        old_control_plane,
         node,
         peers,
         serving,
@@ -98,6 +101,25 @@ async fn probe_endpoint(context: &ObserveContext<'_>, certificate: &Probe<()>) -
     Probe::Seen(())
 }
 
+/// Searches for a kubeadm or Talos control plane if this machine could be about to join such a
+/// cluster without `cluster.takeover`.
+async fn probe_old_control_plane(context: &ObserveContext<'_>) -> Probe<String> {
+    let (node, bundle) = (context.node, &context.entry.bundle);
+    let should_probe = context.desired.role.is_control_plane()
+        && bundle.config.takeover().is_none()
+        && !context.bootstrap_requested
+        && !node.ledger.pinned_versions().is_kubernetes_pinned()
+        && bundle
+            .secrets
+            .as_ref()
+            .is_some_and(ClusterSecrets::may_be_imported);
+    if !should_probe {
+        return Probe::Absent;
+    }
+    node.fetch_old_control_plane(&bundle.config, &context.desired.control_planes)
+        .await
+}
+
 /// Returns the minor versions of the cluster's API server and of the local one. The first is
 /// queried only just before starting a component that must be compatible with it, and the second
 /// only while the local server is trying a new version.
@@ -111,17 +133,27 @@ async fn query_minors(context: &ObserveContext<'_>) -> (Option<u16>, Option<u16>
         }
         None => !unit_note_path(kubelet::KUBELET_UNIT).exists(),
     };
-    let cluster = if is_about_to_start
+    // If the image lacks the data's version, this keeps an older API server from starting.
+    let of_data = pins.kubernetes_of_data.filter(|minor| {
+        Some(*minor) > desired.component_minor_version(VersionedComponent::ApiServer)
+    });
+    let joins_takeover = desired.role.is_control_plane()
+        && context.entry.bundle.config.takeover().is_some()
+        && !pins.is_kubernetes_pinned();
+    let cluster = if joins_takeover {
+        context
+            .node
+            .endpoint_api_server_minor(context.entry)
+            .await
+            .or(of_data)
+    } else if is_about_to_start
         && desired
             .component_minor_version(VersionedComponent::Kubelet)
             .is_some()
     {
         context.node.endpoint_api_server_minor(context.entry).await
     } else {
-        // If the image lacks the data's version, this keeps an older API server from starting.
-        pins.kubernetes_of_data.filter(|minor| {
-            Some(*minor) > desired.component_minor_version(VersionedComponent::ApiServer)
-        })
+        of_data
     };
     let own = if pins.is_api_server_on_trial() {
         context.node.api_server_minor(context.entry).await
@@ -177,6 +209,7 @@ impl KubeProbeResults {
             cluster_minor: self.minors.0,
             api_server_minor: self.minors.1,
             has_stored_minors: machine.ledger.pinned_versions().is_kubernetes_pinned(),
+            old_control_plane: self.old_control_plane,
             endpoint_silence: machine
                 .endpoint_monitor
                 .poll_outage(entry, joined, &host.addresses),

@@ -43,6 +43,23 @@ pub fn check_etcd_version_is_available(
     ))
 }
 
+/// Refuses to add the section in try mode. The machine would join the old cluster, and the automatic
+/// revert would then make its API server write Secrets that the old API servers cannot read.
+pub fn check_section_is_permanent(
+    old: Option<&Takeover>,
+    new: Option<&Takeover>,
+    try_mode: bool,
+) -> Result<(), ConfigConflict> {
+    if try_mode && old.is_none() && new.is_some() {
+        return Err(conflict(
+            FIELD,
+            "cannot be added in try mode: after a revert, the old API servers could not read this machine's Secrets".to_owned(),
+            "apply the config permanently instead of in try mode",
+        ));
+    }
+    Ok(())
+}
+
 /// Refuses to add the section on a machine whose cluster has none of the old machines. The machine
 /// would stop encrypting Secrets with its own key, and stop updating the add-ons.
 pub fn check_section_added(
@@ -173,6 +190,16 @@ mod tests {
         assert_eq!(check_section_removed(takeover, &cluster, false), Ok(()));
         assert!(check_section_removed(takeover, &cluster, true).is_err());
         assert!(check_section_added(takeover, &cluster).is_err());
+    }
+
+    #[test]
+    fn try_mode_can_keep_the_section_but_cannot_add_the_section() {
+        let config = config_with("", "");
+        let section = config.takeover();
+        assert!(check_section_is_permanent(None, section, true).is_err());
+        assert_eq!(check_section_is_permanent(None, section, false), Ok(()));
+        assert_eq!(check_section_is_permanent(section, section, true), Ok(()));
+        assert_eq!(check_section_is_permanent(None, None, true), Ok(()));
     }
 
     #[test]

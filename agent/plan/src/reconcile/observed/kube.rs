@@ -46,6 +46,10 @@ pub struct ObservedKubernetes {
     /// Whether this machine has stored its Kubernetes version, which it does once it is in a cluster.
     #[serde(skip)]
     pub has_stored_minors: bool,
+    /// The name of a control plane that runs another OS. Probed only on a new control plane that has
+    /// imported keys and no `cluster.takeover`.
+    #[serde(skip)]
+    pub old_control_plane: Probe<String>,
     /// The state of a worker's kubelet certificate. `Unreadable` means that no control plane signs
     /// the certificate.
     pub kubelet_certificate: Probe<()>,

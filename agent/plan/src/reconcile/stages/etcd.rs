@@ -177,7 +177,7 @@ fn plan_join(ctx: &StageContext<'_>) -> Verdict {
             format!("cannot join etcd until more members respond: {why}"),
             "start the unreachable etcd members, or remove those that are permanently gone: machinectl etcd remove-member NAME",
         ),
-        None => takeover::check_api_server_may_join(ctx)
+        None => takeover::check_first_join(ctx)
             .or_else(|| takeover::check_etcd_versions(ctx, members))
             .unwrap_or_else(|| add_as_learner(ctx)),
     }

@@ -38,8 +38,11 @@ pub(super) fn plan_external_etcd(ctx: &StageContext<'_>) -> Verdict {
             addresses.join(", ")
         ));
     }
-    if observed.orders.bootstrap_ordered || observed.kube.endpoint.seen().is_some() {
+    if observed.orders.bootstrap_ordered {
         return Verdict::Settled;
+    }
+    if observed.kube.endpoint.seen().is_some() {
+        return takeover::check_first_join(ctx).unwrap_or(Verdict::Settled);
     }
     no_cluster_found_verdict(ctx)
 }

@@ -3,6 +3,7 @@
 use super::context::StageContext;
 use crate::etcd::membership::EtcdMember;
 use crate::formats::minor_version::parse_minor_version;
+use crate::health::probe::Probe;
 use crate::reconcile::verdict::Verdict;
 use crate::render;
 
@@ -16,6 +17,25 @@ pub(super) fn old_cluster_not_found(ctx: &StageContext<'_>) -> Option<Verdict> {
     )))
 }
 
+/// Like [`check_api_server_may_join`], but also waits until an API server has supplied the facts.
+/// Call this only for a machine that is outside its cluster: after a power cut, the cluster's own
+/// machines must start although no API server responds.
+pub(super) fn check_first_join(ctx: &StageContext<'_>) -> Option<Verdict> {
+    let kube = &ctx.observed.kube;
+    if kube.has_stored_minors {
+        return None;
+    }
+    if ctx.desired.config.takeover().is_some() && kube.cluster_minor.is_none() {
+        return old_cluster_not_found(ctx);
+    }
+    check_api_server_may_join(ctx).or_else(|| match &kube.old_control_plane {
+        Probe::Unreadable(why) => Some(Verdict::waiting(format!(
+            "waiting for an API server, to check for kubeadm or Talos control planes before joining: {why}"
+        ))),
+        Probe::Seen(_) | Probe::Absent => None,
+    })
+}
+
 /// Blocks a new control plane whose API server would write data that the old API servers cannot read.
 pub(super) fn check_api_server_may_join(ctx: &StageContext<'_>) -> Option<Verdict> {
     let (config, kube) = (&ctx.desired.config, &ctx.observed.kube);
@@ -23,16 +43,18 @@ pub(super) fn check_api_server_may_join(ctx: &StageContext<'_>) -> Option<Verdic
         return None;
     }
     if config.takeover().is_none() {
-        let peers = kube.peers.seen()?;
-        let old = peers
-            .iter()
-            .find(|peer| peer.control_plane && peer.runs_other_os)?;
+        let old = kube.old_control_plane.seen().or_else(|| {
+            let peers = kube.peers.seen()?;
+            let old = peers
+                .iter()
+                .find(|peer| peer.control_plane && peer.runs_other_os)?;
+            Some(&old.name)
+        })?;
         return Some(Verdict::needs_operator(
             format!(
-                "refusing to join: control plane {} does not run machined, and this config has no cluster.takeover",
-                old.name
+                "refusing to join: control plane {old} does not run machined, and this config has no cluster.takeover"
             ),
-            "add cluster.takeover to this machine's config and apply the config",
+            render::old_nodes_hint(std::slice::from_ref(old)),
         ));
     }
     let (cluster, own) = (kube.cluster_minor?, config.api_server_version().minor());

@@ -24,7 +24,9 @@ pub use cluster_owned::{
     user_editable_objects,
 };
 pub use dropped::{EarlierConfig, ObjectRemovedFromConfig, objects_removed_from_config};
-pub use takeover::{Adoption, OldDnsDecision, decide_adoption, decide_old_dns, takeover_marker};
+pub use takeover::{
+    Adoption, OldDnsDecision, decide_adoption, decide_old_dns, old_nodes_hint, takeover_marker,
+};
 pub use token::{
     BootstrapToken, InvalidTokenError, TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id,
     kubeadm_join_command, token_secret_name,

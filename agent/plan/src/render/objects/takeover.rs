@@ -15,7 +15,16 @@ pub fn takeover_marker() -> Value {
     )
 }
 
-/// What must happen to an existing add-on object before the agent applies its own version.
+/// Returns the next step for a control plane without `cluster.takeover` that finds these old Nodes.
+#[must_use]
+pub fn old_nodes_hint(names: &[String]) -> String {
+    format!(
+        "if old machines are still in use, add cluster.takeover to this machine's config; if they are retired and an etcd restore brought their Nodes back, run: kubectl delete node {}",
+        names.join(" ")
+    )
+}
+
+/// The change that an existing add-on object needs before the agent applies its own version.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Adoption {
     /// Leave the object's fields with their present managers.
@@ -79,7 +88,7 @@ fn add_fields(union: &mut Value, fields: &Value) {
     }
 }
 
-/// What to do with the old CoreDNS Deployment once the agent's DaemonSet exists.
+/// The next step for the old CoreDNS Deployment once the agent's DaemonSet exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldDnsDecision {
     Delete,

@@ -1,10 +1,12 @@
 //! Tests how a takeover treats the old cluster's add-ons. Run these tests with `just adapters`.
 
 use machine_plan::formats::os_version::OsVersion;
+use machine_plan::health::probe::Probe;
 use machine_plan::render::{addon_objects, takeover_marker};
 use serde_json::{Value, json};
 
 use crate::NodeError;
+use crate::kube::{ClusterAccess, KubeApi};
 use crate::testing::control_plane::{ControlPlane, stdout_of};
 
 fn kubectl(cluster: &ControlPlane, command: &str, input: &str) -> String {
@@ -76,6 +78,12 @@ async fn take_over(labels: Value) -> bool {
     let old = get(&cluster, "daemonset/kube-proxy");
     let refusal = apply(&cluster).await.unwrap_err().to_string();
     assert!(refusal.contains("Node old1"), "{refusal}");
+    let broken = ClusterAccess::with_kubeconfig_and_server("/nonexistent".to_owned(), None);
+    let servers = vec![broken.clone(), cluster.access.clone()];
+    let unknown = KubeApi::find_old_control_plane(vec![broken]).await;
+    assert!(matches!(unknown, Probe::Unreadable(_)), "{unknown:?}");
+    let found = KubeApi::find_old_control_plane(servers.clone()).await;
+    assert_eq!(found, Probe::Seen("old1".to_owned()));
 
     let mut objects = addon_objects(&cluster.bundle.config);
     objects.retain(|object| object["metadata"]["name"] == "kube-proxy");
@@ -91,7 +99,12 @@ async fn take_over(labels: Value) -> bool {
         "label node old1 node-role.kubernetes.io/control-plane-",
         "",
     );
-    apply(&cluster).await.unwrap_err();
+    assert_eq!(
+        KubeApi::find_old_control_plane(servers).await,
+        Probe::Absent
+    );
+    let refusal = apply(&cluster).await.unwrap_err().to_string();
+    assert!(refusal.contains("kubectl delete node old1"), "{refusal}");
     assert_eq!(get(&cluster, "daemonset/kube-proxy")["spec"], old["spec"]);
 
     kubectl(&cluster, "delete node old1", "");

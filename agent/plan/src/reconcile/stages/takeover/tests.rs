@@ -30,6 +30,7 @@ fn with_members(rows: &[&str], versions: &[&str]) -> ObservedState {
         observed.etcd.told.insert(member.id, status);
     }
     observed.etcd.members = Probe::Seen(members);
+    observed.kube.cluster_minor = Some(37);
     observed
 }
 
@@ -90,6 +91,73 @@ fn joining_old_control_planes_needs_the_section_and_their_kubernetes_version() {
             &observed,
             "refusing to join with Kubernetes v1.37",
         );
+    }
+}
+
+fn with_external_etcd(mut desired: DesiredState) -> DesiredState {
+    (desired.etcd.start, desired.etcd.elsewhere) = (None, true);
+    desired.control_planes.clear();
+    desired
+}
+
+#[test]
+fn first_join_waits_until_the_cluster_is_known_to_have_no_old_control_plane() {
+    for (desired, joins) in [
+        (desired(), "add etcd member"),
+        (with_external_etcd(desired()), "Settled"),
+    ] {
+        for (probe, expected) in [
+            (
+                Probe::Unreadable("timeout".to_owned()),
+                "waiting for an API server",
+            ),
+            (
+                Probe::Seen("old1".to_owned()),
+                "refusing to join: control plane old1",
+            ),
+            (Probe::Absent, joins),
+        ] {
+            let mut observed = with_members(&["a old1 a 100"], &["3.7.0"]);
+            observed.kube.endpoint = Probe::Seen(());
+            observed.kube.old_control_plane = probe;
+            assert_plans(Stage::Etcd, &desired, &observed, expected);
+        }
+    }
+}
+
+#[test]
+fn first_join_in_a_takeover_waits_for_the_kubernetes_version() {
+    for (desired, joins) in [
+        (in_takeover(false), "add etcd member"),
+        (with_external_etcd(in_takeover(false)), "Settled"),
+    ] {
+        for (minor, expected) in [
+            (None, "the kubeadm cluster"),
+            (Some(36), "refusing to join with Kubernetes v1.37"),
+            (Some(37), joins),
+        ] {
+            let mut observed = with_members(&["a old1 a 100"], &["3.7.0"]);
+            observed.kube.endpoint = Probe::Seen(());
+            observed.kube.cluster_minor = minor;
+            assert_plans(Stage::Etcd, &desired, &observed, expected);
+        }
+    }
+}
+
+/// The power is cut before the machine has stored its Kubernetes version.
+#[test]
+fn joined_control_plane_starts_after_a_power_cut_although_no_api_server_responds() {
+    let mut observed = ObservedState::default();
+    observed.etcd.data = Probe::Seen(());
+    observed.kube.old_control_plane = Probe::Unreadable("connection refused".to_owned());
+    for stacked in [desired(), in_takeover(false)] {
+        for stage in [Stage::Etcd, Stage::ControlPlane] {
+            let verdict = plan_single_stage(stage, &stacked, &observed, 0);
+            assert!(matches!(verdict, Some(Verdict::Act { .. })), "{verdict:?}");
+        }
+        let mut external = with_external_etcd(stacked);
+        external.control_planes.push([10, 0, 2, 15].into());
+        assert_plans(Stage::Etcd, &external, &observed, "Settled");
     }
 }
 
