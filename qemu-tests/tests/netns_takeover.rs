@@ -70,7 +70,10 @@ fn cluster_with_external_etcd_and_aescbc_is_taken_over_under_writes() -> anyhow:
 
         let writer = Writer::start(test)?;
         test.install("spare", CONTROL_PLANE)?;
+        refusals::config_without_section(test, "spare")?;
+        test.install("spare", CONTROL_PLANE)?;
         test.join("spare", "", Kills::None)?;
+        test.cut_power_and_restart("spare", &writer)?;
         data.check_during_takeover(test)?;
         replace_control_planes(test, &data, Kills::None)?;
         test.finish(Kills::None)?;

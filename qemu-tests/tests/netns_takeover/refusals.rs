@@ -175,6 +175,41 @@ pub fn during_takeover(test: &mut Scenario) -> anyhow::Result<()> {
     )
 }
 
+/// Bypasses the checks of `apply`, so that only the agent can keep its API server from starting.
+/// Wipes the machine afterwards.
+pub fn config_without_section(test: &mut Scenario, name: &str) -> anyhow::Result<()> {
+    test.attempt("apply a config without cluster.takeover", |test| {
+        let file = "../without-section.yaml";
+        let cluster_file = test.path("cluster.yaml").display().to_string();
+        let render = ["render", &cluster_file, "--machine-config", name];
+        put(&test.path(file), &test.cluster.machinectl(&render, 30)?)?;
+        test.edit(file, |config| {
+            remove_key(&mut config["cluster"], "takeover")
+        })?;
+        test.machinectl("context add demo -f cluster.yaml --force")?;
+        test.machinectl(&format!(
+            "apply-config -n {name} -f {file} --secrets secrets.yaml"
+        ))?;
+        qemu_tests::until(60, "the agent to refuse the join", || {
+            let status = test
+                .cluster
+                .machinectl_output(&["status", "-n", name, "-o", "json"], 30)?;
+            ensure!(
+                status
+                    .stdout
+                    .contains("this config has no cluster.takeover"),
+                "{}{}",
+                status.stdout,
+                status.stderr
+            );
+            Ok(true)
+        })?;
+        let no_api_server = "test ! -e /etc/kubernetes/manifests/kube-apiserver.yaml";
+        test.cluster.node(name)?.sh(no_api_server, 30).map(drop)
+    });
+    test.power_off_and_wipe(name)
+}
+
 pub fn unresponsive_etcd_member(test: &mut Scenario, name: &str) -> anyhow::Result<()> {
     test.cluster.set_load_balanced(name, false)?;
     test.cluster.node(name)?.freeze("etcd")?;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::old_cluster::OLD_MINORS;
 use crate::scenario::{Kills, Scenario};
+use crate::writer::Writer;
 
 pub const APPLY: &str = "apply --yes --timeout 5m --snapshot-dir ../snapshots";
 pub const RETIRE: &str = "takeover retire --yes --removed-from-load-balancer --timeout 4m";
@@ -110,6 +111,25 @@ impl Scenario {
             test.cluster.node(name)?.sh(flag, 30).map(drop)
         });
         Ok(())
+    }
+
+    /// Cuts the power of a new control plane. A request that the machine is serving would always
+    /// fail, so the machine leaves the load balancer first. The writer keeps running, and none of its
+    /// requests may fail while the machine is off or after its return.
+    pub fn cut_power_and_restart(&mut self, name: &str, writer: &Writer) -> anyhow::Result<()> {
+        self.step(format!("cut the power of {name}"));
+        self.cluster.set_load_balanced(name, false)?;
+        writer.wait_for_rounds(3)?;
+        self.cluster.cut_power(name)?;
+        writer.wait_for_rounds(3)?;
+        self.cluster.power_on(&[name])?;
+        let server = self.server_flag(name)?;
+        self.cluster
+            .until_kubectl(&format!("{server} get --raw /readyz"))?;
+        write_cni_config(self.cluster.node(name)?)?;
+        self.cluster.set_load_balanced(name, true)?;
+        self.machinectl(&format!("status -n {name} --wait --timeout 3m"))?;
+        writer.wait_for_rounds(4)
     }
 
     /// Retires an old machine, doing the operator's part when the command asks for it.

@@ -1,6 +1,8 @@
 //! A client that keeps creating and reading Secrets through the load balancer, without retries.
 
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -16,6 +18,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Writer {
     /// Dropping the sender stops the thread.
     running: Sender<()>,
+    /// The number of started rounds, each with one write and one read.
+    rounds: Arc<AtomicUsize>,
     thread: JoinHandle<anyhow::Result<Results>>,
 }
 
@@ -61,11 +65,13 @@ impl Writer {
             anyhow::Ok(output.status.success())
         };
         let (running, stopped) = channel();
+        let rounds = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&rounds);
         let thread = std::thread::spawn(move || {
             Net::enter_operator_namespace()?;
-            let (mut results, mut count) = (Results::default(), 0);
+            let mut results = Results::default();
             while stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                count += 1;
+                let count = counter.fetch_add(1, Ordering::Relaxed);
                 let name = format!("write-{count}");
                 let secret =
                     json!({ "metadata": { "name": name }, "stringData": { "value": name } });
@@ -77,7 +83,19 @@ impl Writer {
             }
             Ok(results)
         });
-        Ok(Self { running, thread })
+        Ok(Self {
+            running,
+            rounds,
+            thread,
+        })
+    }
+
+    /// Waits until the current round and `count` further rounds have ended.
+    pub fn wait_for_rounds(&self, count: usize) -> anyhow::Result<()> {
+        let last = self.rounds.load(Ordering::Relaxed) + count;
+        qemu_tests::until(120, "further writes", || {
+            Ok(self.rounds.load(Ordering::Relaxed) > last)
+        })
     }
 
     /// Checks that no request has failed, and that every acknowledged write can be read.
