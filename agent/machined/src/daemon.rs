@@ -260,11 +260,11 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         served = serve => served?,
         () = reconciler.run() => {}
         () = triggers::watch_kubelet_serving_csrs(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
-        () = triggers::watch_nodes(node, Arc::clone(&ledger), wake.clone()) => {}
+        () = triggers::watch_nodes(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
         () = identity.run_renewal_loop(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = rollouts.poll_and_lead_rollouts() => {}
         () = extension_sync.run() => {}
-        () = triggers::poll_host_state(wake.clone()) => {}
+        () = triggers::poll_host_state(node, wake.clone()) => {}
         () = network_trial::confirm_or_revert_network_changes(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::watch_units(systemd, wake) => {}
     }

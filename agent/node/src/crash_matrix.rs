@@ -13,6 +13,7 @@ mod page;
 mod real;
 mod scenarios;
 mod trials;
+mod tunnel_key;
 
 use machine_plan::reconcile::action::Action;
 
@@ -58,6 +59,9 @@ effects! {
     UntaintNode: Row::new("a node whose CoreDNS responds", single_request(API), page::NODES),
     AssignPodCidrs: Row::new("the first nodes", multiple_requests(LEASE, API), page::NODES),
     SetRoutes: scenario_row("routes to the pods of two nodes", &scenarios::set_routes(), None),
+    SetTunnel: Row::new("the WireGuard device and its key", [Rule(page::TUNNEL); 6], page::TUNNEL_TESTS),
+    SetTunnelPeers: Row::new("the WireGuard peers", [Rule(page::TUNNEL); 6], &[]),
+    RemoveTunnel: Row::new("the WireGuard device and its key", [Rule(page::TUNNEL); 6], page::TUNNEL_TESTS),
     DrainNode: Row::new("a node before its CPUs are reassigned", [Rule(page::DRAIN_REPEATS); 6], page::DRAINS),
     UncordonNode: Row::new("a node whose reboot did not happen", single_request(API), page::NODES),
     ApproveServing: Row::new("a CSR for the node's own names", single_request(API), page::SERVING),

@@ -2,6 +2,8 @@
 
 use std::io::ErrorKind;
 
+use machine_plan::network::tunnel::TUNNEL_DEVICE;
+
 use crate::ledger::LedgerError;
 
 /// A failed action on the machine. The message names the operation and the object.
@@ -75,6 +77,13 @@ pub enum NodeError {
     /// The kernel did not remove a network interface.
     #[error("cannot remove the network interface {name}: {why}")]
     Link { name: String, why: String },
+    /// The pod network's WireGuard device or its key could not be changed.
+    #[error("cannot {operation} the WireGuard interface {TUNNEL_DEVICE}: {why}")]
+    Tunnel {
+        /// The verb phrase that follows "cannot" in the message.
+        operation: &'static str,
+        why: String,
+    },
     /// The action was planned for an operation that has since been cancelled.
     #[error("the machine operation was cancelled before this planned action ran")]
     Cancelled,

@@ -7,3 +7,4 @@ pub(crate) mod proxy;
 pub mod reachability;
 pub mod routes;
 pub(crate) mod stable_address;
+pub(crate) mod tunnel;

@@ -24,6 +24,7 @@ use crate::host::systemd;
 use crate::kube::pod_verification::StaticPodVerifier;
 use crate::kube::{endpoint, kubelet};
 use crate::ledger::{ConfigEntry, Ledger};
+use crate::network::tunnel::TunnelManager;
 use crate::pki::certs;
 use crate::provision::sources;
 use crate::upgrade::extension_boot;
@@ -51,6 +52,7 @@ pub struct Node {
     /// Unix seconds.
     last_restart: AtomicI64,
     static_pods: StaticPodVerifier,
+    tunnel: TunnelManager,
 }
 
 impl Node {
@@ -83,6 +85,7 @@ impl Node {
             operations,
             last_restart: AtomicI64::new(0),
             static_pods: StaticPodVerifier::default(),
+            tunnel: TunnelManager::default(),
         }
     }
 
@@ -106,6 +109,12 @@ impl Node {
             conditions.retain(|condition| condition.kind != ConditionKind::ExtensionFailed);
         }
         conditions
+    }
+
+    /// Rereads the pod network's WireGuard device for later reconcile passes. Returns whether the
+    /// device, a peer or a peer's connection state has changed since the last pass or poll.
+    pub async fn poll_tunnel_for_change(&self) -> bool {
+        self.tunnel.poll_for_change().await
     }
 
     /// Whether the machine is shutting down, regardless of who requested it.

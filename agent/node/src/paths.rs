@@ -11,6 +11,8 @@ pub const LEDGER_DIR: &str = "/var/lib/machined/ledger";
 pub const AUDIT_LOG: &str = "/var/lib/machined/audit.log";
 /// The machine API certificate and key of a machine that does not have the CA's key.
 pub const IDENTITY_FILE: &str = "/var/lib/machined/identity.pem";
+/// The private key of the pod network's WireGuard tunnel.
+pub const TUNNEL_KEY_FILE: &str = "/var/lib/machined/wireguard.key";
 /// The record of the last trial boot.
 pub const TRIAL_BOOT_RECORD_FILE: &str = "/var/lib/machined/trial";
 /// The directory that holds a received release until it is written to the inactive slot, and its

@@ -1,11 +1,14 @@
 //! Polls state for which there are no change notifications, and wakes the reconciler when it
-//! changes: free disk space, the mirror's disks, disk keys, addresses, DNS servers, pod routes and etcd's health.
+//! changes: free disk space, the mirror's disks, disk keys, addresses, DNS servers, pod routes,
+//! WireGuard peers and etcd's health.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use machine_node::Node;
 use machine_node::conditions::Condition;
 use machine_node::etcd;
 use machine_node::network::interfaces;
@@ -39,13 +42,14 @@ struct PolledState {
     etcd_healthy: bool,
 }
 
-/// Polls disk space, addresses, routes and etcd's health, and wakes the reconciler on a change.
-/// Never returns.
-pub async fn poll_host_state(wake: WakeSignal) {
+/// Polls disk space, addresses, routes, the tunnel and etcd's health, and wakes the reconciler on a
+/// change. Never returns.
+pub async fn poll_host_state(node: Arc<Node>, wake: WakeSignal) {
     let mut before = PolledState::default();
     loop {
         let now = read(&before).await;
-        if now != before {
+        let tunnel_changed = Box::pin(node.poll_tunnel_for_change()).await;
+        if tunnel_changed || now != before {
             wake.wake();
         }
         before = now;

@@ -132,6 +132,26 @@ pub(super) const LINKS: &[Test] = &[
     ),
 ];
 
+pub(super) const TUNNEL: &Argument = &Argument {
+    label: "tunnel",
+    text: "Only the private key is stored. The key is synced before the kernel receives it, and is \
+     removed before the device. The next run reads the device and its peers from the kernel and \
+     plans the remaining changes. After a reboot, the device is created again with the stored key. \
+     A power cut just before the removal leaves an unused key file.",
+    tests: TUNNEL_TESTS,
+};
+
+pub(super) const TUNNEL_TESTS: &[Test] = &[
+    test(
+        "agent/node/src/crash_matrix/tunnel_key.rs",
+        "tunnel_key_is_complete_or_missing_after_a_crash_at_any_step",
+    ),
+    test(
+        "agent/node/src/network/tunnel/link.rs",
+        "tunnel_addresses_and_routes_converge_from_earlier_settings",
+    ),
+];
+
 pub(super) const MEMORY: &Argument = &Argument {
     label: "memory",
     text: "The effect only adds an event, which the agent keeps in memory. The next run reports the event again.",

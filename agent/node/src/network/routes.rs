@@ -15,7 +15,7 @@ use crate::NodeError;
 
 /// The route protocol number that marks the agent's routes. Neither the kernel (rtnetlink.h) nor
 /// iproute2 assigns it to a routing daemon.
-const AGENT_PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
+pub(super) const AGENT_PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
 
 /// A failed request to the kernel's routing netlink interface.
 #[derive(Debug, thiserror::Error)]
@@ -106,27 +106,39 @@ fn route_message(route: &PodRoute) -> Result<RouteMessage, NetlinkError> {
 }
 
 fn parse_agent_route(message: &RouteMessage) -> Option<PodRoute> {
+    let to = agent_route_destination(message)?;
+    let via = message
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            RouteAttribute::Gateway(address) => to_ip(address),
+            _ => None,
+        })?;
+    Some(PodRoute { to, via })
+}
+
+/// Returns the destination of a route, or `None` unless the agent has created the route.
+pub(super) fn agent_route_destination(message: &RouteMessage) -> Option<IpNet> {
     let header = &message.header;
     if header.protocol != AGENT_PROTOCOL || header.table != RouteHeader::RT_TABLE_MAIN {
         return None;
     }
-    let address = |address: &RouteAddress| match address {
+    let to = message
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            RouteAttribute::Destination(address) => to_ip(address),
+            _ => None,
+        })?;
+    IpNet::new(to, header.destination_prefix_length).ok()
+}
+
+fn to_ip(address: &RouteAddress) -> Option<IpAddr> {
+    match address {
         RouteAddress::Inet(v4) => Some(IpAddr::V4(*v4)),
         RouteAddress::Inet6(v6) => Some(IpAddr::V6(*v6)),
         _ => None,
-    };
-    let (mut to, mut via) = (None, None);
-    for attribute in &message.attributes {
-        match attribute {
-            RouteAttribute::Destination(ip) => to = address(ip),
-            RouteAttribute::Gateway(ip) => via = address(ip),
-            _ => {}
-        }
     }
-    Some(PodRoute {
-        to: IpNet::new(to?, header.destination_prefix_length).ok()?,
-        via: via?,
-    })
 }
 
 fn describe_netlink_error(error: &Error) -> String {

@@ -161,6 +161,9 @@ impl Node {
                 self.execute_serving_csr_decision(entry, action).await
             }
             Action::SetRoutes { add, remove } => routes::update_pod_routes(add, remove).await,
+            Action::SetTunnel { device } => self.tunnel.configure(device).await,
+            Action::SetTunnelPeers { set, remove } => self.tunnel.update_peers(set, remove).await,
+            Action::RemoveTunnel => self.tunnel.remove().await,
             Action::DrainNode { name } => {
                 let (kube, at) = self.client_and_access_for_own_node(entry);
                 let report = |message: String| tracing::info!("drain of {name}: {message}");

@@ -21,6 +21,7 @@ fn keys_state_process_directories_and_pod_volumes_are_refused() {
         "/etc/containerd/proxy.env",
         "/etc/machined-encryption/recovery-key",
         "/var/lib/machined/ledger/1.generation",
+        crate::paths::TUNNEL_KEY_FILE,
         "/var/lib/kubelet/pods/1/token",
         "/var/lib/kubelet/machined/config.json",
         "/proc/1/environ",

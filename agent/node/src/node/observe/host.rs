@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine_plan::health::probe::Probe;
+use machine_plan::network::tunnel::ObservedTunnel;
 use machine_plan::reconcile::desired::{BRIDGE_CNI_CONFIG_FILE, MANAGED_PATH_PATTERNS};
 use machine_plan::reconcile::observed::{ObservedHost, ObservedUnit, PodRoute};
 
@@ -19,14 +20,20 @@ use crate::{boot, facts, files};
 pub(super) struct HostProbeResults {
     units: BTreeMap<String, Probe<ObservedUnit>>,
     routes: Probe<Vec<PodRoute>>,
+    tunnel: Probe<ObservedTunnel>,
 }
 
 pub(super) async fn query_units_and_routes(context: &ObserveContext<'_>) -> HostProbeResults {
-    let (units, routes) = futures_util::join!(
+    let (units, routes, tunnel) = futures_util::join!(
         query_units(context),
-        with_probe_timeout(routes::observe_pod_routes())
+        with_probe_timeout(routes::observe_pod_routes()),
+        Box::pin(context.node.tunnel.observe())
     );
-    HostProbeResults { units, routes }
+    HostProbeResults {
+        units,
+        routes,
+        tunnel,
+    }
 }
 
 async fn query_units(context: &ObserveContext<'_>) -> BTreeMap<String, Probe<ObservedUnit>> {
@@ -87,6 +94,7 @@ impl HostProbeResults {
             ),
             units: self.units,
             routes: self.routes,
+            tunnel: self.tunnel,
             file_systems: disk_space::observe_disk_space(),
             on_trial: trial::trial_in_progress(),
         }
