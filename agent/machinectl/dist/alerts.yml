@@ -22,6 +22,13 @@ groups:
     annotations:
       summary: "The mirrored system disk of {{ $labels.machine }} is degraded. The machine would not survive the loss of its other disk."
       runbook: "Run machinectl raid status -n {{ $labels.machine }}. Replace the failed disk, or wait for the rebuild to finish."
+  - alert: MachineTunnelIsolated
+    expr: machined_tunnel_peers{state="disconnected"} > 0 and ignoring (state) machined_tunnel_peers{state="connected"} == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.machine }} has no recent WireGuard handshake with any peer, so its pods cannot reach the pods of other nodes."
+      runbook: "Run machinectl host network -n {{ $labels.machine }}, and check that UDP port 51820 is open between the nodes."
   - alert: MachineNotSettled
     expr: machined_settled == 0
     for: 30m

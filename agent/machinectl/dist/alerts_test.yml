@@ -234,3 +234,20 @@ tests:
       exp_annotations:
         summary: "Disk /dev/sda (serial A) of w1 is failing."
         runbook: "Run machinectl host disks -n w1. Back up the disk's data, and replace the disk."
+- interval: 1m
+  input_series:
+  - {series: 'machined_tunnel_peers{machine="w1",state="connected"}', values: '0x20'}
+  - {series: 'machined_tunnel_peers{machine="w1",state="disconnected"}', values: '2x20'}
+  - {series: 'machined_tunnel_peers{machine="w2",state="connected"}', values: '1x20'}
+  - {series: 'machined_tunnel_peers{machine="w2",state="disconnected"}', values: '1x20'}
+  - {series: 'machined_tunnel_peers{machine="single",state="connected"}', values: '0x20'}
+  - {series: 'machined_tunnel_peers{machine="single",state="disconnected"}', values: '0x20'}
+  alert_rule_test:
+  - {eval_time: 4m, alertname: MachineTunnelIsolated, exp_alerts: []}
+  - eval_time: 6m
+    alertname: MachineTunnelIsolated
+    exp_alerts:
+    - exp_labels: {severity: critical, machine: w1, state: disconnected}
+      exp_annotations:
+        summary: "w1 has no recent WireGuard handshake with any peer, so its pods cannot reach the pods of other nodes."
+        runbook: "Run machinectl host network -n w1, and check that UDP port 51820 is open between the nodes."

@@ -23,6 +23,7 @@ use machined_proto::v1::raid_scrub_service_client::RaidScrubServiceClient;
 use machined_proto::v1::raid_service_client::RaidServiceClient;
 use machined_proto::v1::rollout_service_client::RolloutServiceClient;
 use machined_proto::v1::takeover_service_client::TakeoverServiceClient;
+use machined_proto::v1::tunnel_service_client::TunnelServiceClient;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -223,6 +224,11 @@ impl ApiConnection {
     /// Returns a client for the disk health service, which older agents lack.
     pub fn disk_health_client(&self) -> DiskHealthServiceClient<Channel> {
         DiskHealthServiceClient::new(self.channel.clone())
+    }
+
+    /// Returns a client for the WireGuard tunnel service, which older agents lack.
+    pub fn tunnel_client(&self) -> TunnelServiceClient<Channel> {
+        TunnelServiceClient::new(self.channel.clone())
     }
 
     /// Returns a gRPC client for the service that retires old machines.

@@ -3,6 +3,7 @@
 
 mod disks;
 mod encoding;
+mod tunnel;
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use crate::status::StatusBoard;
 pub use disks::render_disk_health;
 use disks::{raid_metrics, scrub_metrics};
 use encoding::{Metric, bool_value, counter, encode, gauge, number, seconds, unlabeled};
+pub use tunnel::render_tunnel;
 
 /// The HTTP content type of the metrics: OpenMetrics text.
 pub const OPENMETRICS_CONTENT_TYPE: &str =
@@ -509,7 +511,12 @@ mod tests {
         let (source, _) = include_str!("metrics.rs")
             .split_once("#[cfg(test)]")
             .unwrap();
-        let source = [source, include_str!("metrics/disks.rs")].concat();
+        let source = [
+            source,
+            include_str!("metrics/disks.rs"),
+            include_str!("metrics/tunnel.rs"),
+        ]
+        .concat();
         for user in [
             include_str!("../../machinectl/dist/dashboard.json"),
             include_str!("../../machinectl/dist/alerts.yml"),

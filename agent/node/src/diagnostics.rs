@@ -16,6 +16,7 @@ mod owners;
 pub mod pod_logs;
 mod processes;
 pub mod scan;
+pub mod tunnel;
 mod usage;
 
 use std::path::PathBuf;

@@ -28,7 +28,7 @@ pub enum HostCommand {
     ///
     /// The command exits with 1 if a check fails. Requires the operator role.
     Check,
-    /// Show links, addresses, error counters, offloads, routes, DNS servers and listening ports.
+    /// Show links, addresses, error counters, offloads, routes, DNS servers, listening ports and WireGuard peers.
     Network {
         /// Also show the links and routes of single pods, and every offload.
         #[arg(short, long)]

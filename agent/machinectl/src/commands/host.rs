@@ -3,6 +3,7 @@
 mod disk_health;
 mod network;
 mod text;
+mod tunnel;
 mod views;
 
 use futures_util::TryFutureExt;
@@ -126,9 +127,9 @@ pub(crate) async fn fetch_report(
                 "host network",
                 host.get_host_network(GetHostNetworkRequest {}),
             );
-            HostReport::new(response.await?, |response| {
-                network::format_network(response, *all)
-            })
+            let response = response.await?;
+            let peers = Box::pin(tunnel::fetch(link, &response)).await;
+            tunnel::report(response, peers, *all)
         }
         HostCommand::Disks => {
             let response = call(

@@ -123,6 +123,7 @@ const ACCESS_BY_METHOD: &[(&str, RequiredAccess)] = &[
     ("/machine.v1.HostService/ListHostContainers", READER),
     ("/machine.v1.HostService/ListHostImages", READER),
     ("/machine.v1.DiskHealthService/GetDiskHealth", READER),
+    ("/machine.v1.TunnelService/GetHostTunnel", READER),
     ("/metrics", READER),
     ("/metrics/etcd", READER),
     ("/machine.v1.MachineService/Logs", OPERATOR),

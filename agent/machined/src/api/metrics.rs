@@ -2,6 +2,7 @@
 //! same client certificates.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::response::IntoResponse;
@@ -14,6 +15,7 @@ use machine_node::ledger::Ledger;
 use machine_node::storage::disks::health::read_disk_health;
 use machine_node::storage::mirror::observe_mirror;
 
+use super::tunnel::read_tunnel_with_node_names;
 use crate::ca_expiry::list_ca_expiries;
 use crate::metrics::{self, OPENMETRICS_CONTENT_TYPE};
 use crate::status::StatusBoard;
@@ -25,6 +27,9 @@ const ETCD_METRICS_PATH: &str = "/metrics/etcd";
 /// The content type of the Prometheus text format, as Go programs such as etcd send it.
 const ETCD_METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// Half of Prometheus's default scrape timeout.
+const TUNNEL_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Whether `path` is a metrics endpoint, which uses plain HTTP instead of gRPC.
 pub(super) fn is_metrics_path(path: &str) -> bool {
     path == MACHINE_METRICS_PATH || path == ETCD_METRICS_PATH
@@ -33,12 +38,14 @@ pub(super) fn is_metrics_path(path: &str) -> bool {
 /// Returns the HTTP routes for `/metrics` and `/metrics/etcd`.
 pub(super) fn routes(board: Arc<StatusBoard>, ledger: Arc<Ledger>) -> Router {
     let machine = async move || {
+        let tunnel = tunnel_metrics(&board).await;
         let cas = ledger
             .active_config()
             .map(|active| list_ca_expiries(&active.bundle));
         (
             [(CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)],
             metrics::render_disk_health(&read_disk_health())
+                + tunnel.as_str()
                 + &metrics::render(
                     &board,
                     &pressure::read_pressure(),
@@ -59,6 +66,14 @@ pub(super) fn routes(board: Arc<StatusBoard>, ledger: Arc<Ledger>) -> Router {
     Router::new()
         .route(MACHINE_METRICS_PATH, get(machine))
         .route(ETCD_METRICS_PATH, get(etcd))
+}
+
+/// Returns no text if the tunnel is absent or unreadable, so that the other metrics are still served.
+async fn tunnel_metrics(board: &StatusBoard) -> String {
+    match tokio::time::timeout(TUNNEL_READ_TIMEOUT, read_tunnel_with_node_names(board)).await {
+        Ok(Ok(Some(tunnel))) => metrics::render_tunnel(&tunnel),
+        _ => String::new(),
+    }
 }
 
 #[cfg(test)]
@@ -97,7 +112,6 @@ mod tests {
     /// Tests that use Debian's Prometheus.
     mod real {
         use std::process::Command;
-        use std::time::Duration;
 
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         use tokio::net::TcpStream;

@@ -33,6 +33,7 @@ mod server;
 mod takeover;
 pub mod tls;
 mod tokens;
+mod tunnel;
 mod validity;
 
 use std::sync::Arc;

@@ -99,6 +99,7 @@ fn every_api_method_requires_the_expected_role() {
                 | "ListHostImages",
             ) => READER,
             ("machine.v1.DiskHealthService", "GetDiskHealth") => READER,
+            ("machine.v1.TunnelService", "GetHostTunnel") => READER,
             ("machine.v1.HostService", "GetHostUsage" | "CheckHost" | "StaticPodLogs") => OPERATOR,
             (
                 "machine.v1.HostService",

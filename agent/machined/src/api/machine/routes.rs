@@ -13,6 +13,7 @@ use machined_proto::v1::raid_scrub_service_server::RaidScrubServiceServer;
 use machined_proto::v1::raid_service_server::RaidServiceServer;
 use machined_proto::v1::rollout_service_server::RolloutServiceServer;
 use machined_proto::v1::takeover_service_server::TakeoverServiceServer;
+use machined_proto::v1::tunnel_service_server::TunnelServiceServer;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -29,6 +30,7 @@ use crate::api::limited::MessageSizeLimitRouter;
 use crate::api::raid::RaidApi;
 use crate::api::rollout::RolloutApi;
 use crate::api::takeover::TakeoverApi;
+use crate::api::tunnel::TunnelApi;
 use crate::api::{ApiContext, metrics};
 
 /// The maximum number of concurrent streams across all connections; each log stream is a process.
@@ -48,7 +50,7 @@ const SIGNING_RATE: RateLimit = RateLimit {
 };
 
 /// Builds the routes of a configured machine: the machine, host, disk health, rollout, gate, RAID, key rotation,
-/// extension and takeover services, metrics, health and reflection.
+/// tunnel, extension and takeover services, metrics, health and reflection.
 pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationToken) -> Routes {
     let stream_slots = || Arc::new(Semaphore::new(MAX_STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board), Arc::clone(&parts.ledger));
@@ -68,6 +70,8 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let disk_health =
         DiskHealthServiceServer::new(DiskHealthApi).max_decoding_message_size(SMALL_MESSAGE_LIMIT);
+    let tunnel = TunnelServiceServer::new(TunnelApi(Arc::clone(&parts.board)))
+        .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let scrub = RaidScrubServiceServer::new(RaidApi(parts.clone()))
         .max_decoding_message_size(SMALL_MESSAGE_LIMIT);
     let keys = KeyRotationServiceServer::new(KeyRotationApi(parts.clone()));
@@ -117,6 +121,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .add_service(machine)
         .add_service(host)
         .add_service(disk_health)
+        .add_service(tunnel)
         .add_service(rollouts)
         .add_service(gates)
         .add_service(raid)
@@ -131,6 +136,7 @@ pub(in crate::api) async fn build_routes(parts: ApiContext, stop: &CancellationT
         .with_service_name("machine.v1.MachineService")
         .with_service_name("machine.v1.HostService")
         .with_service_name("machine.v1.DiskHealthService")
+        .with_service_name("machine.v1.TunnelService")
         .with_service_name("machine.v1.RolloutService")
         .with_service_name("machine.v1.GateService")
         .with_service_name("machine.v1.RaidService")
