@@ -2,6 +2,7 @@
 //! `netns`, machines built from Linux namespaces. It uses only the binaries of the code under test.
 
 mod bays;
+mod cloud;
 mod command;
 pub mod conformance;
 mod deadline;
@@ -30,6 +31,7 @@ mod vm;
 mod web;
 
 pub use bays::{DiskBays, NvmeDisk};
+pub use cloud::CloudHardware;
 pub use command::{
     CleanupCommand, CommandOutput, apply, binary, gen_config, gen_config_to_boot, gen_enrolment,
     kubectl, machinectl, machinectl_fails, other_machinectl, run, run_quietly,

@@ -113,6 +113,7 @@ fn with_spec(key: Key, spec: &Spec) -> anyhow::Result<Key> {
         tap: None,
         extra_disk: None,
         cdrom: None,
+        cloud: None,
         data_disk: None,
         clock: None,
         registry,

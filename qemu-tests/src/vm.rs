@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use crate::cloud::CloudHardware;
 use crate::deadline::Deadline;
 use crate::put;
 use crate::serial::Serial;
@@ -126,6 +127,8 @@ pub struct Spec {
     pub name: String,
     /// systemd credentials, passed through SMBIOS.
     pub credentials: Vec<(String, Vec<u8>)>,
+    /// A cloud vendor's SMBIOS strings, and the mock of its metadata service.
+    pub cloud: Option<CloudHardware>,
     /// Additional kernel arguments.
     pub append: String,
     /// Adds a second NIC on a network that is shared only by machines with the same [`Lan`].
@@ -285,6 +288,7 @@ impl Machine {
             })
             .args(["-m", "4096", "-nodefaults"]);
         command.args(["-uuid", &spec.uuid()]);
+        command.args(spec.cloud.iter().flat_map(CloudHardware::arguments));
         command.args(["-display", "none", "-serial", "stdio"]);
         if !spec.restarts {
             command.arg("-no-reboot");
