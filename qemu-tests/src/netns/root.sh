@@ -30,6 +30,8 @@ mount -t tmpfs -o mode=700,size=4g none var/lib/machined/backups
 mount --bind "$NODE/log" var/log
 ln -sfn ../run var/run
 mount --bind -o ro "$NODE/credentials" run/credentials
+mkdir -p "$NODE/dmi" run/dmi
+mount --bind "$NODE/dmi" run/dmi
 mount --bind -o ro "$KUBERNETES" opt/kubernetes
 for program in "$DOUBLE" ${MACHINED:+"$MACHINED"}; do
     name=$(basename "$program")
