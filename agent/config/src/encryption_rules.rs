@@ -1,6 +1,7 @@
 //! Models the API server's `EncryptionConfiguration`, and combines an imported one with the
 //! cluster's own keys.
 
+mod decrypt;
 mod parse;
 #[cfg(test)]
 mod tests;

@@ -79,7 +79,7 @@ impl fmt::Display for ImportedInput {
 pub struct ImportedKeysError {
     pub input: ImportedInput,
     pub problem: String,
-    /// What the operator can do about the problem.
+    /// The remedy that is shown to the operator.
     pub hint: String,
 }
 

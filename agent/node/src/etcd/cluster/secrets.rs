@@ -1,7 +1,5 @@
 //! Finds the Secrets and other objects in etcd that a given set of encryption keys cannot decrypt.
 
-mod decrypt;
-
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +13,6 @@ use tonic::Code;
 use super::EtcdClient;
 use super::connection::with_timeout;
 use crate::etcd::EtcdError;
-use decrypt::is_readable;
 
 /// The number of values per request. Each value can be up to a megabyte.
 const VALUE_PAGE_SIZE: usize = 128;
@@ -133,7 +130,7 @@ async fn find_undecryptable(
             response => response?,
         };
         for kv in response.kvs() {
-            if !is_readable(&rules, prefix, kv.key(), kv.value()) {
+            if !rules.can_read_value(prefix, kv.key(), kv.value()) {
                 let name = String::from_utf8_lossy(kv.key());
                 unreadable.push(name.strip_prefix(prefix).unwrap_or(&name).to_owned());
             }
@@ -160,7 +157,7 @@ pub fn filter_undecryptable<'a>(
             secrets_prefix
         };
         let etcd_key = format!("{prefix}{}", one.name);
-        !is_readable(&rules, secrets_prefix, etcd_key.as_bytes(), &one.value)
+        !rules.can_read_value(secrets_prefix, etcd_key.as_bytes(), &one.value)
     };
     data.iter().filter(is_unreadable).collect()
 }

@@ -3,29 +3,38 @@
 use aws_lc_rs::{aead, cipher};
 use crypto_secretbox::aead::Aead;
 use crypto_secretbox::{KeyInit, Nonce, XSalsa20Poly1305};
-use machine_config::{EncryptionCipher, EncryptionRules, ProviderKey};
 use zeroize::Zeroizing;
 
+use super::{EncryptionCipher, EncryptionRules, Provider, ProviderKey, SECRETS};
+
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 const SECRETBOX_NONCE_LEN: usize = 24;
 
 /// The first bytes of a Kubernetes object in protobuf, JSON and CBOR.
 const OBJECT_PREFIXES: [&[u8]; 3] = [b"k8s\0", b"{\"", b"\xd9\xd9\xf7"];
 
-/// Whether the value at `etcd_key` is unencrypted, or a key in `rules` decrypts it. etcd keys do
-/// not reliably name their resource, so all resources other than Secrets share their keys here.
-pub(super) fn is_readable(
-    rules: &EncryptionRules,
-    secrets_prefix: &str,
-    etcd_key: &[u8],
-    value: &[u8],
-) -> bool {
-    let opens = |key: &ProviderKey| try_decrypt(key, etcd_key, value).is_some();
-    if !value.starts_with(b"k8s:enc:") {
-        true
-    } else if etcd_key.starts_with(secrets_prefix.as_bytes()) {
-        rules.keys_for_secrets().any(opens)
-    } else {
-        rules.keys_for_other_resources().any(opens)
+impl EncryptionRules {
+    /// Whether the value at `etcd_key` is unencrypted, or one of the keys decrypts it. etcd keys do
+    /// not reliably name their resource, so all resources other than Secrets share their keys here.
+    #[must_use]
+    pub fn can_read_value(&self, secrets_prefix: &str, etcd_key: &[u8], value: &[u8]) -> bool {
+        let opens = |key: &ProviderKey| try_decrypt(key, etcd_key, value).is_some();
+        if !value.starts_with(ENCRYPTED_PREFIX) {
+            true
+        } else if etcd_key.starts_with(secrets_prefix.as_bytes()) {
+            self.keys_for_secrets().any(opens)
+        } else {
+            self.keys_for_other_resources().any(opens)
+        }
+    }
+
+    /// Whether these rules write Secrets with the provider and the key that wrote `value`.
+    #[must_use]
+    pub fn writes_secrets_like(&self, etcd_key: &[u8], value: &[u8]) -> bool {
+        match self.providers_for(SECRETS).first().and_then(Provider::key) {
+            Some(key) => try_decrypt(key, etcd_key, value).is_some(),
+            None => !value.starts_with(ENCRYPTED_PREFIX),
+        }
     }
 }
 
@@ -109,7 +118,7 @@ mod tests {
                     "kind: EncryptionConfiguration\nresources:\n- resources: [{resource}]\n  providers:\n  - {provider}:\n      keys: [{{name: '{name}', secret: '{key}'}}]\n"
                 );
                 let rules = EncryptionRules::parse(&text).unwrap();
-                is_readable(&rules, "/registry/secrets/", etcd_key.as_bytes(), value)
+                rules.can_read_value("/registry/secrets/", etcd_key.as_bytes(), value)
             };
             assert!(reads(resource, name, &key, &value), "{provider}");
             assert!(reads(resource, name, &key, b"k8s\0plain"));
