@@ -40,11 +40,13 @@ const FIELD_ORDER: [&[&str]; 24] = [
     &["cluster", "excludeControlPlanesFromLoadBalancers"],
 ];
 
-/// What to do with a draft entry that fails config validation.
+/// The treatment of a draft entry that fails config validation.
 #[derive(Clone, Copy)]
 pub(super) enum InvalidEntryPolicy {
     /// Fail the import.
     Fail,
+    /// Fail the import, because API servers with and without the entry must not share a cluster.
+    FailTakeover,
     /// Drop the entry and report it as skipped.
     Skip,
     /// Drop the invalid field if it is one of these. Otherwise, fail the import.

@@ -9,6 +9,7 @@ mod flags;
 mod keys;
 mod kubeadm;
 mod manifest;
+mod security;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ use crate::{ImportedConfig, InputFile};
 
 pub use keys::import_kubeadm_secrets;
 pub use kubeadm::import_kubeadm_takeover;
+pub(crate) use security::explain_required_setting;
 
 const CONTROL_PLANE_KEY: &str = "node-role.kubernetes.io/control-plane";
 const EXCLUDE_FROM_LB_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -109,7 +111,7 @@ pub(crate) fn list_at<'n>(node: &'n YamlNode, keys: &[&str]) -> &'n [YamlNode] {
 /// Adds the settings that follow from the running cluster. Call this last, so that these settings
 /// override those from files.
 pub(crate) fn import_live_cluster(from: &str, live: &LiveCluster, state: &mut ImportState) {
-    refuse_missing_api_server_files(state);
+    security::require_api_server_settings(state);
     let version = supported_version(&live.version).unwrap_or_else(|error| {
         state.record_error(&LIVE, error);
         KubernetesVersion::NEWEST
@@ -156,18 +158,6 @@ pub(crate) fn import_live_cluster(from: &str, live: &LiveCluster, state: &mut Im
         );
     }
     set(&["cluster", "takeover"], section);
-}
-
-/// A new API server serves the cluster's clients as soon as it starts, so it must not lack an
-/// authorization, admission, authentication or audit setting of the old API servers.
-fn refuse_missing_api_server_files(state: &mut ImportState) {
-    for (origin, path) in std::mem::take(&mut state.missing_api_server_files) {
-        let error = ValueError::new(format!(
-            "{path} was not imported, so new API servers would run without this flag"
-        ));
-        let hint = format!("pass --file {path}=FILE, or remove the flag from the imported files");
-        state.record_error(&origin, error.with_hint(hint));
-    }
 }
 
 fn supported_version(text: &str) -> Result<KubernetesVersion, ValueError> {

@@ -59,7 +59,7 @@ pub(super) const KUBEADM_REQUIREMENTS: RequiredFieldsAndOverrideFlags =
         ],
     };
 
-/// How an invalid draft entry is fixed.
+/// The change that fixes an invalid draft entry.
 enum EntryFix {
     /// The entry is removed.
     Remove,
@@ -109,8 +109,11 @@ impl ConfigDraft {
                         let moves =
                             !matches!(self.origin(&POD_SUBNET_PATH), Some(ValueOrigin::Flag(_)))
                                 && self.origin(&POD_SUBNET_PATH[..2]).is_none();
-                        let fault =
+                        let mut fault =
                             suggest_option(requirements, moves, entry, problem_to_fault(problem));
+                        if matches!(entry.on_invalid, InvalidEntryPolicy::FailTakeover) {
+                            fault = super::takeover::explain_required_setting(fault);
+                        }
                         let mut reported = entry.origin.finding_for_error(fault);
                         // The fields of a list entry have the same names in the input.
                         if entry.appends && entry.value.is_object() && !reported.file.is_empty() {
@@ -158,7 +161,7 @@ impl ConfigDraft {
             ]
         };
         match entry.on_invalid {
-            InvalidEntryPolicy::Fail => None,
+            InvalidEntryPolicy::Fail | InvalidEntryPolicy::FailTakeover => None,
             InvalidEntryPolicy::Skip if below == ".value" => {
                 let found = list_args::remove_invalid_elements(self, index, probes);
                 Some(found.map_or_else(

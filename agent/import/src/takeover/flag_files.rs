@@ -76,7 +76,7 @@ struct FileEmbedder<'a> {
     copy: &'a KubeadmCopy<'a>,
     flag: &'a InputArg,
     to: &'a DocumentPath,
-    /// How often each file name has been used in this component.
+    /// The number of uses of each file name in this component.
     names: &'a mut BTreeMap<String, usize>,
     state: &'a mut ImportState,
 }

@@ -90,6 +90,14 @@ pub(super) fn import_component(
         let is_repeated = all.iter().filter(|other| other.name == name).count() > 1;
         (is_repeated || !is_default) && is_portable(component, flag, live, state)
     });
+    // An embedded copy of the cluster's CA would be outdated after a CA rotation.
+    let cluster_ca = pod.flag("client-ca-file");
+    for flag in &mut flags {
+        if flag.name == "kubelet-certificate-authority" && cluster_ca.as_ref() == Some(&flag.value)
+        {
+            flag.value = "/etc/kubernetes/pki/ca.crt".to_owned();
+        }
+    }
     // etcd's settings have no field for files.
     if component != Etcd {
         flag_files::provide_files(&mut flags, pod, copy, &to, state);
@@ -150,7 +158,7 @@ fn is_portable(
     if is_managed_flag(component, &flag.name) {
         // Validation reports these flags. The other managed flags describe the old machine or its keys.
         return match flag.name.as_str() {
-            "bind-address" => flag.value != "0.0.0.0",
+            "bind-address" => !["0.0.0.0", "::"].contains(&flag.value.as_str()),
             "secure-port" => !["6443", "10257", "10259"].contains(&flag.value.as_str()),
             "cluster-cidr" | "service-cluster-ip-range" => true,
             _ => false,

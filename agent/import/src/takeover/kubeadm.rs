@@ -161,7 +161,12 @@ fn import_virtual_ip(pods: &[StaticPod], options: &ImportOptions, state: &mut Im
         .is_none_or(|endpoint| endpoint.port() == Endpoint::DEFAULT_KUBERNETES_API_PORT);
     let mut has_virtual_ip = options.virtual_ip.is_some();
     for pod in pods {
-        let enables = |name: &str| pod.variable(name) == Some("true");
+        let enables = |name: &str| {
+            matches!(
+                pod.variable(name),
+                Some("true" | "True" | "TRUE" | "t" | "T" | "1")
+            )
+        };
         let address = if enables("cp_enable") && enables("vip_arp") {
             pod.variable("address")
                 .or(pod.variable("vip_address"))

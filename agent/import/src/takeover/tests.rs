@@ -262,7 +262,7 @@ fn external_etcd_kube_vip_and_missing_addons_are_detected() {
     let mut old = OldCluster::new("1.36.8");
     old.manifests[3] = input(
         "kube-vip.yaml",
-        "metadata: {name: kube-vip}\nspec:\n  containers:\n  - env: [{name: cp_enable, value: 'true'}, {name: vip_arp, value: 'true'}, {name: address, value: 192.0.2.10}]\n",
+        "metadata: {name: kube-vip}\nspec:\n  containers:\n  - env: [{name: cp_enable, value: 'true'}, {name: vip_arp, value: 'True'}, {name: address, value: 192.0.2.10}]\n",
     );
     assert!(problems(old.import()).contains("no manifest for etcd"));
     old.add_api_server_flags(&["--etcd-servers=https://192.0.2.31:2379"]);
@@ -327,6 +327,7 @@ fn talos_keeps_its_keys_and_issuer_but_not_the_settings_of_one_machine() {
         [
             "service-account-issuer=https://10.0.0.10:6443",
             "api-audiences=https://10.0.0.10:6443",
+            "tls-min-version=VersionTLS13",
             "anonymous-auth=false"
         ]
     );
@@ -338,4 +339,90 @@ fn talos_keeps_its_keys_and_issuer_but_not_the_settings_of_one_machine() {
         "apiVersion: v1alpha1\nkind: KubeSpanConfig\nenabled: true\n",
     ));
     assert!(problems(import_talos_secrets(&files, now)).contains("KubeSpan"));
+}
+
+#[test]
+fn rejected_flag_fails_the_import_only_if_it_is_a_security_setting() {
+    for flags in [
+        "--enable-admission-plugins=NodeRestriction,AlwaysPullImages",
+        "--authorization-mode=RBAC",
+        "--anonymous-auth=false --oidc-issuer-url=https://id.example --oidc-client-id=k",
+    ] {
+        let mut old = OldCluster::new("1.36.8");
+        old.add_api_server_flags(&flags.split(' ').collect::<Vec<_>>());
+        assert!(problems(old.import()).contains("cannot omit"), "{flags}");
+    }
+    let mut old = OldCluster::new("1.36.8");
+    old.add_api_server_flags(&["--bind-address=192.0.2.11"]);
+    assert!(format!("{:?}", old.import().unwrap().skipped).contains("bind-address"));
+}
+
+#[test]
+fn kubelet_ca_in_another_directory_follows_the_cluster_ca() {
+    let mut old = OldCluster::new("1.36.8");
+    old.add_api_server_flags(&[
+        "--client-ca-file=/etc/kubernetes/ssl/ca.crt",
+        "--kubelet-certificate-authority=/etc/kubernetes/ssl/ca.crt",
+    ]);
+    assert_eq!(
+        args(&patch(&old.import().unwrap())["cluster"]["apiServer"]),
+        ["kubelet-certificate-authority=/etc/kubernetes/pki/ca.crt"]
+    );
+}
+
+fn import_talos_with(api_server: &str, document: &str) -> Result<ImportedConfig, ImportError> {
+    let old = OldCluster::new("1.36.8");
+    let mut text = format!(
+        "version: v1alpha1\nmachine: {{type: controlplane}}\ncluster:\n  clusterName: demo\n  controlPlane: {{endpoint: 'https://192.0.2.10:6443'}}\n  apiServer: {api_server}\n"
+    );
+    if !document.is_empty() {
+        text += &format!("---\napiVersion: v1alpha1\n{document}\n");
+    }
+    import_talos_takeover(&[input("talos.yaml", &text)], &old.live, &old.options)
+}
+
+#[test]
+fn implicit_settings_of_talos_are_kept() {
+    let imported = import_talos_with(
+        "{extraArgs: {enable-admission-plugins: PodNodeSelector, authorization-mode: RBAC}}",
+        "kind: KubeAuthenticationConfig\nconfiguration: {kind: AuthenticationConfiguration, anonymous: {enabled: true}}",
+    );
+    let config = patch(&imported.unwrap());
+    let api_server = &config["cluster"]["apiServer"];
+    assert_eq!(
+        args(api_server)[..2],
+        [
+            "enable-admission-plugins=NodeRestriction,PodNodeSelector",
+            "authorization-mode=Node,RBAC"
+        ]
+    );
+    let file = |field: &str| api_server[field].as_str().unwrap().to_owned();
+    assert_eq!(config["cluster"]["proxy"]["mode"], "nftables");
+    assert!(file("auditPolicy").contains("level: Metadata"));
+    assert_eq!(
+        file("authenticationConfiguration").matches("kind:").count(),
+        1
+    );
+}
+
+#[test]
+fn unsupported_security_settings_of_talos_fail_the_import() {
+    for (api_server, document) in [
+        ("{authorizationConfig: [{type: Webhook, name: policy}]}", ""),
+        (
+            "{extraArgs: {oidc-issuer-url: 'https://id.example', oidc-client-id: k}}",
+            "",
+        ),
+        (
+            "{}",
+            "kind: KubeAuthorizerConfig\nname: policy\ntype: Webhook",
+        ),
+        (
+            "{}",
+            "kind: KubeAuthenticationConfig\nconfiguration: {anonymous: {enabled: false}}",
+        ),
+    ] {
+        let message = problems(import_talos_with(api_server, document));
+        assert!(message.contains("cannot omit"), "{message}");
+    }
 }

@@ -33,6 +33,7 @@ pub(super) fn import_components(section: &mut InputSection, state: &mut ImportSt
 pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportState) {
     let to = field_path(&["cluster", "apiServer"]);
     import_common_settings(section, ComponentKind::ApiServer, &to, state);
+    add_implicit_list_values(&to.key("extraArgs"), state);
     let names = section.take("certSANs").or(section.take("certExtraSANs"));
     state.copy_list(names, &to.key("certSANs"));
     import_embedded_file(section.take("auditPolicy"), to.key("auditPolicy"), state);
@@ -68,6 +69,29 @@ pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportSt
         instead,
     );
     super::cluster::skip_custom_api_server_port(section.take("apiPort"), state);
+}
+
+/// Talos appends these flags' values to its defaults, but an extra argument replaces the agent's.
+fn add_implicit_list_values(extra_args: &DocumentPath, state: &mut ImportState) {
+    for (flag, defaults) in [
+        ("enable-admission-plugins", "NodeRestriction"),
+        ("authorization-mode", "Node,RBAC"),
+    ] {
+        let mut entries = state.draft.0.iter_mut();
+        let Some(entry) =
+            entries.find(|entry| entry.path == *extra_args && entry.value["name"] == flag)
+        else {
+            continue;
+        };
+        let mut values: Vec<_> = defaults.split(',').collect();
+        for value in entry.value["value"].as_str().unwrap_or_default().split(',') {
+            if !value.is_empty() && !values.contains(&value) {
+                values.push(value);
+            }
+        }
+        let merged = values.join(",");
+        entry.value["value"] = merged.into();
+    }
 }
 
 pub(super) fn import_controller_manager(section: &mut InputSection, state: &mut ImportState) {

@@ -119,7 +119,7 @@ pub(super) fn import_audit_policy(
     }
 }
 
-/// Imports the authentication config, and adds the `apiVersion` and `kind` that Talos omits.
+/// Imports the authentication config, and sets the `apiVersion` and `kind`, which Talos may omit.
 pub(super) fn import_authentication(
     section: &mut InputSection,
     _: &mut CrossDocumentSettings,
@@ -128,6 +128,7 @@ pub(super) fn import_authentication(
     let Some(item) = section.take("configuration") else {
         return;
     };
+    let item = without_keys(item, &["apiVersion", "kind"]);
     let Some(text) = mapping_to_yaml(&item) else {
         return;
     };

@@ -15,7 +15,9 @@ use super::{convert, sources};
 use crate::draft::field_path;
 use crate::input::{InputValue, ValueOrigin};
 use crate::state::ImportState;
-use crate::takeover::{LiveCluster, import_live_cluster, list_at, text_at};
+use crate::takeover::{
+    LiveCluster, explain_required_setting, import_live_cluster, list_at, text_at,
+};
 use crate::{ImportError, ImportOptions, ImportedConfig, InputFile};
 
 /// The kind of the main config, which has no `kind` field.
@@ -28,6 +30,10 @@ const CAS: [(&str, &[&str]); 3] = [
     ("KubeAggregatorCAConfig", &["cluster", "aggregatorCA"]),
     ("EtcdCAConfig", &["cluster", "etcd", "ca"]),
 ];
+
+/// The policy that Talos uses if the config has none.
+const DEFAULT_AUDIT_POLICY: &str =
+    "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- level: Metadata\n";
 
 /// Settings that describe one machine, and must not apply to all new machines.
 const MACHINE_SETTINGS: &[&[&str]] = &[
@@ -216,6 +222,17 @@ impl IdentityDocuments {
     /// Turns the imported config of one Talos machine into the settings for all new machines.
     pub(super) fn adapt_draft(&self, live: &LiveCluster, state: &mut ImportState) {
         self.add_api_server_flags(state);
+        self.refuse_extra_authorizers(state);
+        let audit_policy = field_path(&["cluster", "apiServer", "auditPolicy"]);
+        if !state.draft.has(&audit_policy) {
+            let origin = ValueOrigin::Implicit("the default audit policy of Talos");
+            state.draft.set(audit_policy, DEFAULT_AUDIT_POLICY, origin);
+        }
+        let proxy_mode = field_path(&["cluster", "proxy", "mode"]);
+        if live.has_kube_proxy && !state.draft.has(&proxy_mode) {
+            let origin = ValueOrigin::Implicit("the default kube-proxy mode of Talos");
+            state.draft.set(proxy_mode, "nftables", origin);
+        }
         for keys in MACHINE_SETTINGS {
             let why = "describes one Talos machine, so it is not applied to all new machines";
             remove_setting(
@@ -235,7 +252,23 @@ impl IdentityDocuments {
         import_live_cluster("talos", live, state);
     }
 
-    /// Adds the authentication flags that Talos sets implicitly, unless the config overrides them.
+    fn refuse_extra_authorizers(&self, state: &mut ImportState) {
+        let documents = self
+            .0
+            .iter()
+            .filter(|(kind, _)| kind == "KubeAuthorizerConfig");
+        let listed = self.list(MAIN, &["cluster", "apiServer", "authorizationConfig"]);
+        for authorizer in listed.chain(documents.map(|(_, node)| node)) {
+            if !matches!(text_at(authorizer, &["type"]), Some("Node" | "RBAC")) {
+                let name = text_at(authorizer, &["name"]).unwrap_or_default();
+                let error = ValueError::new(format!("the authorizer {name:?} cannot be imported"))
+                    .with_hint("the equivalent is cluster.apiServer.authorizationConfiguration");
+                state.record_error(&ValueOrigin::Implicit(""), explain_required_setting(error));
+            }
+        }
+    }
+
+    /// Adds the security flags that Talos sets implicitly, unless the config overrides them.
     fn add_api_server_flags(&self, state: &mut ImportState) {
         const EXTRA_ARGS: [&str; 3] = ["cluster", "apiServer", "extraArgs"];
         let origin = ValueOrigin::Implicit("the API server flags of Talos");
@@ -256,13 +289,8 @@ impl IdentityDocuments {
             .values_at(&EXTRA_ARGS)
             .filter_map(|arg| arg["name"].as_str());
         let names: Vec<String> = names.map(str::to_owned).collect();
-        if names.iter().any(|name| name.starts_with("oidc-")) {
-            state.record_skipped(
-                &origin,
-                "anonymous-auth=false cannot be combined with oidc-* flags, so new API servers accept anonymous requests",
-                "move the OIDC settings to cluster.apiServer.authenticationConfiguration, and add the flag",
-            );
-        } else if self.document("KubeAuthenticationConfig").is_none() {
+        flags.push(("tls-min-version", "VersionTLS13"));
+        if self.document("KubeAuthenticationConfig").is_none() {
             flags.push(("anonymous-auth", "false"));
         }
         for (name, value) in flags {
