@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::TakeoverFile;
 use crate::cluster_file::{ClusterFile, target_of};
 use crate::failure::{Failure, FailureKind};
-use crate::live::{self, EtcdClient, objects};
+use crate::live::{self, EtcdClient, KubeClient, objects};
 use crate::target::Target;
 
 /// The facts about a Node that a takeover depends on.
@@ -67,8 +67,7 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    pub(super) async fn read(cluster: &TakeoverFile) -> Result<Self, Failure> {
-        let kube = live::connect_kube(&cluster.file, &cluster.config).await?;
+    pub(super) async fn read(cluster: &TakeoverFile, kube: &KubeClient) -> Result<Self, Failure> {
         let nodes = kube.list("/api/v1/nodes").await?;
         let mut inventory = Self {
             nodes: nodes.iter().map(NodeFacts::parse).collect(),

@@ -57,8 +57,6 @@ pub(super) struct RetireGoal<'a> {
     pub has_virtual_ip: bool,
     pub has_gates: bool,
     pub external_etcd: Option<&'a [Endpoint]>,
-    /// The PersistentVolumes that only this machine can serve.
-    pub local_volumes: Vec<String>,
 }
 
 impl RetireGoal<'_> {
@@ -86,10 +84,12 @@ impl RetireGoal<'_> {
     }
 
     /// Returns the next step for a machine that [`Self::has_work`], or the refusals of all guards.
+    /// `local_volumes` describes the PersistentVolumes that only this machine can serve.
     pub(super) fn next_step(
         &self,
         inventory: &Inventory,
         probe: &InspectOldMachineResponse,
+        local_volumes: &[String],
         completed: &CompletedSteps,
     ) -> Result<RetireStep, Failure> {
         let ready = inventory
@@ -101,7 +101,7 @@ impl RetireGoal<'_> {
         let drained = probe.drained || completed.drained;
         let has_member = inventory.has_member(self.machine);
 
-        let mut problems = self.data_problems(probe, off, drained);
+        let mut problems = self.data_problems(probe, local_volumes, off, drained);
         if self.machine.role.is_control_plane() {
             problems.extend(self.control_plane_problems(inventory, probe, off));
         }
@@ -139,14 +139,15 @@ impl RetireGoal<'_> {
     fn data_problems(
         &self,
         probe: &InspectOldMachineResponse,
+        local_volumes: &[String],
         off: bool,
         drained: bool,
     ) -> Vec<String> {
         let mut problems = Vec::new();
-        if !self.local_volumes.is_empty() && !self.confirmed.abandon_local_volumes {
+        if !local_volumes.is_empty() && !self.confirmed.abandon_local_volumes {
             problems.push(format!(
                 "only this machine has the data of these PersistentVolumes: {}; move the data and delete the volumes, or pass --abandon-local-volumes",
-                self.local_volumes.join(", ")
+                local_volumes.join(", ")
             ));
         }
         if off && !drained && !self.confirmed.powered_off {

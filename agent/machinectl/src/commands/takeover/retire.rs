@@ -35,8 +35,6 @@ pub(super) async fn run(cluster: &TakeoverFile, args: &RetireArgs) -> Result<(),
             names.join(", ")
         ))
     })?;
-    let kube = live::connect_kube(file, &cluster.config).await?;
-    let local = Box::pin(live::local_data(&kube, name)).await?;
     let mut retirement = Retirement {
         cluster,
         args,
@@ -47,7 +45,6 @@ pub(super) async fn run(cluster: &TakeoverFile, args: &RetireArgs) -> Result<(),
             has_virtual_ip: cluster.config.virtual_ip().is_some(),
             has_gates: !file.rollout.options.wait_for.is_empty(),
             external_etcd: cluster.config.external_etcd_endpoints(),
-            local_volumes: local.volumes.clone(),
         },
         completed: CompletedSteps::default(),
         needed_for_quorum: false,
@@ -55,6 +52,7 @@ pub(super) async fn run(cluster: &TakeoverFile, args: &RetireArgs) -> Result<(),
     };
     let first = Box::pin(retirement.observe()).await?;
     if let Some(first) = first {
+        let local = &first.local;
         for (what, items) in [
             ("PersistentVolumes", &local.volumes),
             ("static pods", &local.static_pods),
@@ -121,6 +119,7 @@ struct Retirement<'a> {
 struct PlannedStep {
     step: RetireStep,
     inventory: Inventory,
+    local: live::LocalData,
     agent: RetiringAgent,
 }
 
@@ -133,7 +132,8 @@ enum StepOutcome {
 impl Retirement<'_> {
     /// Returns `None` if the machine is retired.
     async fn observe(&self) -> Result<Option<PlannedStep>, Failure> {
-        let inventory = Box::pin(Inventory::read(self.cluster)).await?;
+        let kube = live::connect_kube(&self.cluster.file, &self.cluster.config).await?;
+        let inventory = Box::pin(Inventory::read(self.cluster, &kube)).await?;
         if !self.goal.has_work(&inventory)? {
             return Ok(None);
         }
@@ -144,13 +144,16 @@ impl Retirement<'_> {
             )
             .with_next_step("list the new control planes with their addresses under machines"));
         }
+        // A provisioner may create a volume while the command waits for a gate or for the operator.
+        let local = Box::pin(live::local_data(&kube, &self.args.name)).await?;
         let agent = RetiringAgent::connect(self.cluster, &targets, &self.args.name).await?;
-        let step = self
-            .goal
-            .next_step(&inventory, &agent.probe, &self.completed)?;
+        let step =
+            self.goal
+                .next_step(&inventory, &agent.probe, &local.volumes, &self.completed)?;
         Ok(Some(PlannedStep {
             step,
             inventory,
+            local,
             agent,
         }))
     }

@@ -9,10 +9,11 @@ use super::TakeoverFile;
 use super::inventory::Inventory;
 use crate::args::OutputFormat;
 use crate::failure::Failure;
-use crate::{command, name, output};
+use crate::{command, live, name, output};
 
 pub(super) async fn run(cluster: &TakeoverFile, format: OutputFormat) -> Result<(), Failure> {
-    let inventory = Box::pin(Inventory::read(cluster)).await?;
+    let kube = live::connect_kube(&cluster.file, &cluster.config).await?;
+    let inventory = Box::pin(Inventory::read(cluster, &kube)).await?;
     let report = report(
         &cluster.takeover,
         &inventory,

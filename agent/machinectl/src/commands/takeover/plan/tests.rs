@@ -85,12 +85,11 @@ impl Scenario {
             has_virtual_ip: self.has_virtual_ip,
             has_gates: true,
             external_etcd: self.external_etcd.as_deref(),
-            local_volumes: self.local_volumes.clone(),
         };
         if !goal.has_work(&self.inventory)? {
             return Ok(None);
         }
-        goal.next_step(&self.inventory, &self.probe, completed)
+        goal.next_step(&self.inventory, &self.probe, &self.local_volumes, completed)
             .map(Some)
     }
 
@@ -282,4 +281,14 @@ fn status_follows_the_nodes_and_members() {
     assert_eq!(cluster.status()["readyToFinish"], false);
     cluster.inventory.members.remove(0);
     assert_eq!(cluster.status()["readyToFinish"], true);
+}
+
+#[test]
+fn volume_that_appears_during_a_retirement_stops_the_next_step() {
+    for steps in 0..10 {
+        let mut cluster = Scenario::new();
+        cluster.run(steps);
+        cluster.local_volumes = vec!["postgres-1".to_owned()];
+        cluster.assert_refused("postgres-1");
+    }
 }
