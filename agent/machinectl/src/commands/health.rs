@@ -6,6 +6,7 @@ mod host_checks;
 
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::formats::api_states::StageVerdict;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use machined_proto::v1::{
@@ -40,6 +41,8 @@ pub(super) struct MachineHealthReport {
     pub(super) services: Vec<Service>,
     /// The IDs of the etcd members that the machine knows.
     etcd_member_ids: Vec<u64>,
+    /// The names of the started etcd members that the machine cannot reach.
+    unreachable_etcd_members: Vec<String>,
 }
 
 /// A problem that a health check found, with its cause and the suggested next step.
@@ -99,12 +102,31 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
             crate::tell!("{node}: change pending until the next boot: {change}");
         }
     }
+    for member in unchecked_unreachable_members(&outcomes) {
+        crate::tell!("warning: etcd member {member} does not respond; see machinectl etcd members");
+    }
     print_findings(&findings, outcomes.len(), output).map_err(|failure| {
         match failure_kind_if_all_failed(&outcomes) {
             Some(kind) => Failure { kind, ..failure },
             None => failure,
         }
     })
+}
+
+/// Returns the unreachable etcd members on machines that were not checked, such as the old machines
+/// of a takeover.
+fn unchecked_unreachable_members(
+    outcomes: &[MachineOutcome<MachineHealthReport>],
+) -> BTreeSet<&str> {
+    fleet::successes(outcomes)
+        .flat_map(|(_, report)| &report.unreachable_etcd_members)
+        .map(String::as_str)
+        .filter(|member| {
+            outcomes
+                .iter()
+                .all(|outcome| outcome.target.label() != *member)
+        })
+        .collect()
 }
 
 /// Collects the findings for the client certificate, each machine and the cluster as a whole.
@@ -171,12 +193,17 @@ pub(super) async fn fetch_report(link: &ApiConnection) -> Result<MachineHealthRe
             link.await_response("etcd members", call).await.ok()
         }
     };
-    let members = members.map(|list| list.members);
+    let members = members.map(|list| list.members).unwrap_or_default();
     Ok(MachineHealthReport {
         status,
         version,
         services,
-        etcd_member_ids: members.into_iter().flatten().map(|m| m.id).collect(),
+        etcd_member_ids: members.iter().map(|member| member.id).collect(),
+        unreachable_etcd_members: members
+            .into_iter()
+            .filter(|member| !member.silent.is_empty() && !member.name.is_empty())
+            .map(|member| member.name)
+            .collect(),
     })
 }
 

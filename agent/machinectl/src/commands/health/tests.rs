@@ -21,6 +21,7 @@ fn machine(
         version,
         services: vec![failed],
         etcd_member_ids: Vec::new(),
+        unreachable_etcd_members: Vec::new(),
     });
     MachineOutcome {
         target: name.parse().unwrap(),
@@ -198,5 +199,20 @@ fn root_cause_is_listed_first_with_its_log_lines() {
          cp1: etcd-down etcd: failed\n\
          cp1: pod-crash-loop kube-apiserver: failed\n\
          cp1: endpoint-silent 192.0.2.1: failed\n"
+    );
+}
+
+#[test]
+fn unreachable_etcd_member_is_reported_unless_its_machine_is_checked() {
+    let mut machines =
+        ["cp1", "cp2"].map(|name| machine(name, "v1.37.3", StatusResponse::default()));
+    machines[0]
+        .result
+        .as_mut()
+        .unwrap()
+        .unreachable_etcd_members = vec!["cp2".to_owned(), "old1".to_owned()];
+    assert_eq!(
+        unchecked_unreachable_members(&machines),
+        BTreeSet::from(["old1"])
     );
 }
