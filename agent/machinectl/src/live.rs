@@ -11,7 +11,7 @@ pub mod objects;
 
 pub use connection::{host_of, https_url};
 pub use discovery::{connect_kube, control_plane_urls};
-pub use etcd::{EtcdClient, EtcdMember, EtcdStatus};
+pub use etcd::{EtcdClient, EtcdEntry, EtcdMember, EtcdStatus};
 pub use kube::KubeClient;
 pub use local_data::{LocalData, local_data};
 pub use objects::is_machined_node;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use http::uri::PathAndQuery;
 use machine_config::ClusterSecrets;
 use machine_pki::{CaKind, IssuedCertificate};
@@ -21,6 +22,8 @@ use super::connection::{
 };
 use crate::failure::Failure;
 use crate::files::AtomicFile;
+
+const KEYS_PER_PAGE: i64 = 2000;
 
 /// The credentials for an etcd cluster. Each call names the member's client URL.
 #[derive(Clone)]
@@ -79,6 +82,59 @@ impl EtcdClient {
             format!("{kind} on member {:x}", alarm.member)
         };
         Ok(response.alarms.iter().map(describe).collect())
+    }
+
+    /// Reads the `count` oldest and `count` newest entries below `directory`, which has no trailing
+    /// slash. Returns the entries in the order of their last change.
+    pub async fn oldest_and_newest(
+        &self,
+        url: &str,
+        directory: &str,
+        count: usize,
+    ) -> Result<Vec<EtcdEntry>, Failure> {
+        // To sort a range, etcd would load all its values into memory.
+        let mut keys: Vec<EtcdEntry> = Vec::new();
+        loop {
+            let request = RangeRequest {
+                key: match keys.last() {
+                    Some(last) => last.key.iter().copied().chain([0]).collect(),
+                    None => format!("{directory}/").into_bytes(),
+                },
+                // The digit 0 follows the slash in ASCII.
+                range_end: format!("{directory}0").into_bytes(),
+                limit: KEYS_PER_PAGE,
+                keys_only: true,
+            };
+            let page = self.range(url, request).await?;
+            let is_last = !page.more || page.entries.is_empty();
+            keys.extend(page.entries);
+            if is_last {
+                break;
+            }
+        }
+        keys.sort_by_key(|entry| entry.mod_revision);
+        if keys.len() > 2 * count {
+            keys.drain(count..keys.len() - count);
+        }
+        let mut reads = Vec::new();
+        for EtcdEntry { key, .. } in keys {
+            reads.push(self.range(
+                url,
+                RangeRequest {
+                    key,
+                    ..RangeRequest::default()
+                },
+            ));
+        }
+        let responses = try_join_all(reads).await?;
+        Ok(responses
+            .into_iter()
+            .flat_map(|response| response.entries)
+            .collect())
+    }
+
+    async fn range(&self, url: &str, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        self.call(url, "/etcdserverpb.KV/Range", request).await
     }
 
     /// Downloads a snapshot to a new file that only its owner can read, and returns its size and
@@ -229,4 +285,42 @@ struct Alarm {
 struct SnapshotResponse {
     #[prost(bytes = "vec", tag = "3")]
     blob: Vec<u8>,
+}
+
+/// A key with its value, which may be an unencrypted Secret.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct EtcdEntry {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub mod_revision: i64,
+    #[prost(bytes = "vec", tag = "5")]
+    pub value: Vec<u8>,
+}
+
+impl std::fmt::Debug for EtcdEntry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "EtcdEntry({})", self.key.escape_ascii())
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    limit: i64,
+    #[prost(bool, tag = "8")]
+    keys_only: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RangeResponse {
+    #[prost(message, repeated, tag = "2")]
+    entries: Vec<EtcdEntry>,
+    #[prost(bool, tag = "3")]
+    more: bool,
 }

@@ -79,7 +79,7 @@ pub fn pod_flags(pod: &Value) -> Vec<(String, String)> {
                         .unwrap_or("true"),
                 )
             });
-            flags.push((name.to_owned(), value.to_owned()));
+            flags.push((name.replace('_', "-"), value.to_owned()));
         }
     }
     flags

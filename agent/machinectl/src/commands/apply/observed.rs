@@ -30,6 +30,8 @@ pub(super) struct Survey {
     pub(super) version_for_new_machines: Option<String>,
     /// Set while the cluster file has `cluster.takeover`.
     pub(super) takeover: Option<Box<TakeoverSurvey>>,
+    /// The parts of the old CoreDNS that the end of a takeover would drop, or why they are unknown.
+    pub(super) core_dns_losses: Result<Vec<String>, String>,
 }
 
 #[derive(Debug, Clone)]
@@ -167,6 +169,13 @@ impl Survey {
 
     pub(super) fn machine(&self, name: &str) -> Option<&SurveyedMachine> {
         self.machines.iter().find(|machine| machine.name == name)
+    }
+
+    pub(super) fn has_machine_in_takeover(&self) -> bool {
+        self.machines
+            .iter()
+            .filter_map(SurveyedMachine::configured)
+            .any(|machine| machine.is_in_takeover)
     }
 
     pub(super) fn is_configured(&self, name: &str) -> bool {

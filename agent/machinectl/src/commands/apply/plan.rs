@@ -104,6 +104,12 @@ pub(super) struct Step {
     pub(super) machine: Option<String>,
 }
 
+impl Step {
+    fn machine_in<'a>(&self, survey: &'a Survey) -> Option<&'a SurveyedMachine> {
+        survey.machine(self.machine.as_deref()?)
+    }
+}
+
 /// The reasons for which `apply` changes nothing. The serialized names are part of the JSON output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -141,6 +147,9 @@ pub(super) enum BlockerKind {
     TakeoverBootstrap,
     TakeoverLastControlPlane,
     TakeoverUnfinished,
+    TakeoverSecurity,
+    TakeoverDns,
+    TakeoverPodNetwork,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -93,6 +93,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
             .map(|options| options.wait_for.into_iter().collect()),
         version_for_new_machines,
         takeover: None,
+        core_dns_losses: Ok(Vec::new()),
     };
     Box::pin(takeover::extend_survey(cluster, &mut survey)).await;
 

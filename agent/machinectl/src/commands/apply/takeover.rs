@@ -1,11 +1,13 @@
 //! The parts of `diff` and `apply` that contact a cluster during a takeover, and the facts that they
 //! collect. `plan::takeover` evaluates the facts.
 
+mod core_dns;
 mod image;
 mod missing_section;
 mod observe;
 mod observe_etcd;
 mod steps;
+mod stored_data;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -70,6 +72,8 @@ pub(super) struct LiveCluster {
     pub(super) front_proxy_fingerprints: Vec<String>,
     /// The DNS domain that kubeadm has recorded.
     pub(super) dns_domain: Option<String>,
+    /// The API server in the kubeconfig of kubeadm's kube-proxy.
+    pub(super) kube_proxy_server: Option<String>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -84,6 +88,8 @@ pub(super) struct LiveNode {
     pub(super) api_server: Option<Result<ApiServer, Failure>>,
     /// The flags in an old control plane's mirror pods, by component.
     pub(super) flags: BTreeMap<&'static str, Vec<(String, String)>>,
+    /// Whether Flannel runs on this old Node and expects the OS to provide its CNI plugin.
+    pub(super) needs_flannel_plugin: bool,
     /// Empty unless the Node is old.
     pub(super) local: LocalData,
 }
@@ -106,6 +112,17 @@ pub(super) struct LiveEtcd {
     /// The versions of the members that no agent manages, by member name.
     pub(super) versions: BTreeMap<String, String>,
     pub(super) alarms: Vec<String>,
+    pub(super) key_mismatch: Option<KeyMismatch>,
+}
+
+/// A conflict between the data in etcd and the encryption keys of the secrets file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum KeyMismatch {
+    Unreadable {
+        etcd_key: String,
+    },
+    /// A new API server would write Secrets with another provider or key than the newest Secret has.
+    OtherWriteKey,
 }
 
 impl TakeoverSettings {

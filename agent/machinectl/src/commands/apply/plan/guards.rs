@@ -205,11 +205,7 @@ impl Planner<'_> {
         let (survey, steps) = (self.survey, self.plan.steps.clone());
         let first_phase = steps.first().map(|step| step.phase);
         for step in steps.iter().filter(|step| step.action == Action::Enrol) {
-            let Some(machine) = step
-                .machine
-                .as_deref()
-                .and_then(|name| survey.machine(name))
-            else {
+            let Some(machine) = step.machine_in(survey) else {
                 continue;
             };
             let name = machine.name.as_str();

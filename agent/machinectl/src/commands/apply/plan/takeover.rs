@@ -2,6 +2,7 @@
 
 mod health;
 mod machines;
+mod security;
 mod settings;
 
 use super::{Action, Blocker, BlockerKind, Phase, Plan, Planner, Step, Survey};
@@ -59,10 +60,7 @@ impl Planner<'_> {
     /// Puts a snapshot before the enrolment of each control plane, and a test after it.
     fn surround_control_plane_joins(&mut self) {
         for step in std::mem::take(&mut self.plan.steps) {
-            let machine = step
-                .machine
-                .as_deref()
-                .and_then(|name| self.survey.machine(name));
+            let machine = step.machine_in(self.survey);
             if step.action == Action::Enrol
                 && machine.is_some_and(|machine| machine.role.is_control_plane())
             {
@@ -92,6 +90,15 @@ impl Planner<'_> {
                 Action::SaveSnapshot | Action::Enrol | Action::VerifyTakeover
             )
         }) || (takeover.live.is_err() && !plan.has_changes());
+        if let Err(failure) = &takeover.live
+            && !needs_health
+            && plan.has_action(&[Action::UpdateConfig])
+        {
+            blockers.push(blocker(BlockerKind::TakeoverUnreachable,
+format!("cannot compare the new configs with the old control planes: {}", failure.message),
+"restore access to the Kubernetes API; if that needs a config change, write the config with machinectl render --machine-config NAME, and send it with machinectl apply-config",
+));
+        }
         let mut warnings = settings::warnings(takeover);
         for (blocks, findings) in [
             (!only_removes, settings::check(takeover)),
@@ -149,13 +156,10 @@ impl Planner<'_> {
     }
 }
 
-/// Refuses to remove `cluster.takeover` from the machines while an old Node or etcd member exists.
+/// Refuses to remove `cluster.takeover` from the machines while an old Node or etcd member exists,
+/// or if CoreDNS would break.
 fn finish_blocker(survey: &Survey) -> Option<Blocker> {
-    let mut configured = survey
-        .machines
-        .iter()
-        .filter_map(|machine| machine.configured());
-    if !configured.any(|machine| machine.is_in_takeover) {
+    if !survey.has_machine_in_takeover() {
         return None;
     }
     let (nodes, members) = match (&survey.nodes, &survey.members) {
@@ -178,13 +182,38 @@ fn finish_blocker(survey: &Survey) -> Option<Blocker> {
         .map(|node| format!("Node {}", node.name))
         .chain(members.map(health::describe_member))
         .collect();
-    (!old.is_empty()).then(|| {
-        blocker(
-            BlockerKind::TakeoverUnfinished,
-            format!("cannot finish the takeover while old machines are in the cluster: {}", old.join(", ")),
-            "restore cluster.takeover, and remove each old machine with machinectl takeover retire NAME",
-        )
-    })
+    if old.is_empty() {
+        return core_dns_blocker(survey);
+    }
+    Some(blocker(
+        BlockerKind::TakeoverUnfinished,
+        format!(
+            "cannot finish the takeover while old machines are in the cluster: {}",
+            old.join(", ")
+        ),
+        "restore cluster.takeover, and remove each old machine with machinectl takeover retire NAME",
+    ))
+}
+
+fn core_dns_blocker(survey: &Survey) -> Option<Blocker> {
+    match &survey.core_dns_losses {
+        Ok(losses) if losses.is_empty() => None,
+        Ok(losses) => Some(blocker(
+            BlockerKind::TakeoverDns,
+            format!(
+                "finishing the takeover replaces CoreDNS, which would lose {}",
+                losses.join(", ")
+            ),
+            "to keep your CoreDNS, set cluster.dns.enabled to false; otherwise remove these additions from the Corefile and from the Deployment kube-system/coredns",
+        )),
+        Err(why) => Some(blocker(
+            BlockerKind::TakeoverUnreachable,
+            format!(
+                "cannot finish the takeover, because the old CoreDNS cannot be examined: {why}"
+            ),
+            "check that this workstation can reach the Kubernetes API",
+        )),
+    }
 }
 
 fn blocker(kind: BlockerKind, message: impl Into<String>, next: impl Into<String>) -> Blocker {

@@ -31,6 +31,7 @@ impl World {
                 upgrade_gates: None,
                 version_for_new_machines: None,
                 takeover: None,
+                core_dns_losses: Ok(Vec::new()),
             },
         };
         names.split(' ').for_each(|name| world.add(name));

@@ -1,7 +1,5 @@
 //! Detects a cluster file that has a running cluster's imported keys, but no `cluster.takeover`.
 
-use machine_config::ClusterSecrets;
-use machine_pki::{CaKind, inspect_certificate};
 use serde_json::Value;
 
 use crate::cluster_file::ClusterFile;
@@ -14,7 +12,8 @@ pub(in crate::commands::apply) async fn block_second_cluster(file: &ClusterFile,
         .steps
         .iter()
         .any(|step| matches!(step.action, Action::Enrol | Action::Bootstrap));
-    if plan.is_running || !adds_machines || !may_be_imported(&file.secrets) {
+    // A new cluster with generated CAs does not wait for an endpoint that cannot respond yet.
+    if plan.is_running || !adds_machines || !file.secrets.may_be_imported() {
         return;
     }
     if let Some(blocker) = list_nodes(file).await.as_deref().and_then(blocker_for) {
@@ -22,16 +21,6 @@ pub(in crate::commands::apply) async fn block_second_cluster(file: &ClusterFile,
             .retain(|other| other.kind != BlockerKind::NeedsBootstrap);
         plan.blockers.insert(0, blocker);
     }
-}
-
-/// Generated CAs all start at the same time. A new cluster with such CAs does not wait for an
-/// endpoint that cannot respond yet.
-fn may_be_imported(secrets: &ClusterSecrets) -> bool {
-    let start = |kind| {
-        let facts = inspect_certificate(&secrets.ca(kind)?.issuing_certificate).ok()?;
-        Some(facts.not_before)
-    };
-    start(CaKind::Kubernetes) != start(CaKind::Machine)
 }
 
 async fn list_nodes(file: &ClusterFile) -> Option<Vec<Value>> {
@@ -47,24 +36,4 @@ fn blocker_for(nodes: &[Value]) -> Option<Blocker> {
         message: "a cluster with these keys already runs at cluster.controlPlaneEndpoint, but the file has no cluster.takeover".to_owned(),
         next: "to join that cluster, restore cluster.takeover; for a separate cluster, use new secrets and another endpoint".to_owned(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::{Duration, SystemTime};
-
-    use super::*;
-
-    #[test]
-    fn only_a_ca_from_another_time_counts_as_imported() {
-        let generate = |time| {
-            let text = machine_config::generate::generate_secrets_yaml(time).unwrap();
-            machine_config::parse_secrets_file(text.expose().as_bytes()).unwrap()
-        };
-        let now = SystemTime::now();
-        let mut secrets = generate(now);
-        assert!(!may_be_imported(&secrets));
-        secrets.kubernetes_ca = generate(now - Duration::from_secs(90)).kubernetes_ca;
-        assert!(may_be_imported(&secrets));
-    }
 }

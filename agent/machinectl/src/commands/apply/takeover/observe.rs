@@ -12,7 +12,8 @@ use machined_proto::v1::KubernetesNode;
 use serde_json::Value;
 
 use super::{
-    ApiServer, LiveCluster, LiveNode, TakeoverSettings, TakeoverSurvey, image, observe_etcd,
+    ApiServer, LiveCluster, LiveNode, TakeoverSettings, TakeoverSurvey, core_dns, image,
+    observe_etcd,
 };
 use crate::commands::apply::ManagedCluster;
 use crate::commands::apply::observed::Survey;
@@ -26,12 +27,16 @@ const CONCURRENT_NODES: usize = 8;
 const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// During a takeover, adds the running cluster to the survey. The Nodes and the etcd members are
-/// then known even if no agent can list them.
+/// then known even if no agent can list them. At the end of a takeover, examines the old CoreDNS.
 pub(in crate::commands::apply) async fn extend_survey(
     cluster: &ManagedCluster,
     survey: &mut Survey,
 ) {
     let Some(settings) = cluster.takeover.as_deref() else {
+        if survey.has_machine_in_takeover() {
+            let losses = Box::pin(core_dns::find_losses(&cluster.file)).await;
+            survey.core_dns_losses = losses.map_err(|failure| cluster.scrub(failure).message);
+        }
         return;
     };
     let live = Box::pin(observe(cluster, settings, survey)).await;
@@ -68,6 +73,7 @@ async fn observe(
         if node.is_old {
             let pods = kube.pods_on(name).await?;
             node.local = LocalData::find(name, &objects, &volumes, &pods);
+            node.needs_flannel_plugin = pods.iter().any(needs_flannel_plugin);
             node.flags = pods
                 .iter()
                 .filter_map(|pod| Some((control_plane_component(pod)?, pod_flags(pod))))
@@ -105,11 +111,19 @@ async fn observe(
         etcd,
         endpoint_addresses: resolve(endpoint).await,
         endpoint_error,
+        kube_proxy_server: Box::pin(kube_proxy_server(&kube)).await?,
         front_proxy_fingerprints: TrustBundle::from_pem([front_proxy.as_str()]).fingerprints(),
         dns_domain: kubeadm["networking"]["dnsDomain"]
             .as_str()
             .map(str::to_owned),
     })
+}
+
+/// Talos has Flannel's CNI plugin in its OS image, so its Flannel pods do not install the plugin.
+fn needs_flannel_plugin(pod: &Value) -> bool {
+    items(&pod["spec"]["containers"]).any(|container| container["name"] == "kube-flannel")
+        && !items(&pod["spec"]["volumes"])
+            .any(|volume| text(&volume["hostPath"]["path"]).starts_with("/opt/cni"))
 }
 
 pub(super) fn parse_node(object: &Value) -> LiveNode {
@@ -168,6 +182,19 @@ pub(super) async fn query_api_server(
     })
 }
 
+async fn kube_proxy_server(kube: &KubeClient) -> Result<Option<String>, Failure> {
+    // Operators who replace kube-proxy often leave its ConfigMap behind.
+    let path = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
+    if kube.get(path).await?.is_none() {
+        return Ok(None);
+    }
+    let kubeconfig = config_map_value(kube, "kube-proxy", "kubeconfig.conf").await?;
+    let kubeconfig = serde_saphyr::from_str::<Value>(&kubeconfig).unwrap_or_default();
+    Ok(kubeconfig["clusters"][0]["cluster"]["server"]
+        .as_str()
+        .map(str::to_owned))
+}
+
 /// Returns an empty string if the ConfigMap in `kube-system` or its key does not exist.
 async fn config_map_value(kube: &KubeClient, name: &str, key: &str) -> Result<String, Failure> {
     let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
@@ -183,5 +210,25 @@ async fn resolve(endpoint: &Endpoint) -> Vec<IpAddr> {
     match tokio::time::timeout(DNS_TIMEOUT, lookup).await {
         Ok(Ok(addresses)) => addresses.map(|address| address.ip()).collect(),
         _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn flannel_needs_the_plugin_unless_its_pod_installs_it() {
+        for (name, path, expected) in [
+            ("kube-flannel", "/etc/cni/net.d", true),
+            ("kube-flannel", "/opt/cni/bin", false),
+            ("other", "/etc/cni/net.d", false),
+        ] {
+            let volume = json!({ "hostPath": { "path": path } });
+            let pod = json!({ "spec": { "containers": [{ "name": name }], "volumes": [volume] } });
+            assert_eq!(needs_flannel_plugin(&pod), expected, "{pod}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use machine_config::Endpoint;
 use machine_plan::render::ETCD_CLIENT_PORT;
 use machined_proto::v1::EtcdMember;
 
-use super::{LiveEtcd, LiveNode, TakeoverSettings};
+use super::{LiveEtcd, LiveNode, TakeoverSettings, stored_data};
 use crate::cluster_file::ClusterFile;
 use crate::commands::apply::observed::Survey;
 use crate::failure::Failure;
@@ -62,7 +62,25 @@ pub(super) async fn observe(
         }
     });
     let alarms = client.alarms(&url).await?;
+    // With a CORRUPT alarm, etcd refuses reads. Any alarm blocks joins.
+    let key_mismatch = if nodes
+        .iter()
+        .any(|node| node.is_old && node.summary.control_plane)
+        && alarms.is_empty()
+    {
+        let rules = file.secrets.encryption.api_server_rules(true);
+        Box::pin(stored_data::find_key_mismatch(
+            &client,
+            &url,
+            &settings.config,
+            &rules,
+        ))
+        .await?
+    } else {
+        None
+    };
     let mut etcd = LiveEtcd {
+        key_mismatch,
         url: Some(url),
         alarms,
         ..LiveEtcd::default()

@@ -18,7 +18,7 @@ const TEST_OBJECT: &str = "machined-takeover-check";
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const ACCOUNTS: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
 
-/// How long a failed test is repeated. The Node may not be registered yet.
+/// The time limit for repeating a failed test. The Node may not be registered yet.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -99,11 +99,7 @@ pub(super) fn check_steps(survey: &Survey, takeover: &TakeoverSurvey, plan: &Pla
             .iter()
             .any(|machine| machine.is_present() && machine.configured().is_some());
     for step in &plan.steps {
-        let Some(machine) = step
-            .machine
-            .as_deref()
-            .and_then(|name| survey.machine(name))
-        else {
+        let Some(machine) = step.machine_in(survey) else {
             continue;
         };
         let name = &machine.name;

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use machine_config::MachineConfig;
+use machine_plan::render::LOAD_BALANCER_PORT;
 
-use super::{Blocker, BlockerKind, TakeoverSurvey, blocker};
-use crate::commands::apply::takeover::{ApiServer, LiveCluster, LiveNode, TakeoverSettings};
+use super::{Blocker, BlockerKind, TakeoverSurvey, blocker, security};
+use crate::commands::apply::takeover::{
+    ApiServer, KeyMismatch, LiveCluster, LiveNode, TakeoverSettings,
+};
 use crate::failure::FailureKind;
 use crate::live::host_of;
 use crate::live::objects::minor_version;
@@ -15,7 +19,7 @@ use crate::live::objects::minor_version;
 pub(super) const REIMPORT_HINT: &str =
     "import the cluster again, from the current files of one of its control planes";
 
-const API_SERVER: &str = "kube-apiserver";
+pub(super) const API_SERVER: &str = "kube-apiserver";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 
 /// Returns each difference once, with the first machine that shows it.
@@ -25,7 +29,9 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
     if let Ok(live) = &takeover.live {
         found.extend(check_cluster(settings, live));
         found.extend(check_endpoint(takeover, live));
+        found.extend(check_kube_proxy(takeover, live));
     }
+    found.extend(check_stored_data(takeover));
     let mut seen = BTreeSet::new();
     for node in takeover.old_nodes() {
         let name = &node.summary.name;
@@ -35,9 +41,21 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
             .unwrap_or_default();
         if node.flags.contains_key(API_SERVER) {
             own.extend(check_encryption(settings, node));
+            own.extend(check_etcd_overrides(takeover, node));
             for config in settings.other_configs.iter().chain([&settings.config]) {
                 own.extend(check_flags(config, node));
+                own.extend(security::check(
+                    config.api_server(),
+                    node,
+                    settings.section.from,
+                ));
             }
+        }
+        if node.needs_flannel_plugin {
+            own.push(blocker(BlockerKind::TakeoverPodNetwork,
+"Flannel does not install its CNI plugin, and the OS image lacks that plugin, so no pod could start on a new machine",
+"add the init container install-cni-plugin and its volume /opt/cni/bin from Flannel's own manifest to the DaemonSet, and wait for its pods to restart",
+));
         }
         own.retain(|finding| seen.insert(finding.message.clone()));
         for mut finding in own {
@@ -178,6 +196,71 @@ fn check_endpoint(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Block
     ))
 }
 
+/// Whether a URL is on loopback or on an old machine, and therefore does not outlast the takeover.
+fn depends_on_old_machine(takeover: &TakeoverSurvey, url: &str) -> bool {
+    let Some(host) = host_of(url) else {
+        return false;
+    };
+    let ip = host.parse::<IpAddr>().ok();
+    host == "localhost"
+        || ip.is_some_and(|ip| ip.is_loopback())
+        || takeover
+            .old_nodes()
+            .filter_map(|node| takeover.settings.section.machine(&node.summary.name))
+            .any(|old| old.name == host || Some(old.address) == ip)
+}
+
+/// The old kube-proxy also runs on the new machines. Kubespray points it at a proxy on loopback.
+fn check_kube_proxy(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Blocker> {
+    let (server, config) = (
+        live.kube_proxy_server.as_deref()?,
+        &takeover.settings.config,
+    );
+    let uses_node_load_balancer =
+        config.has_node_load_balancer() && server.ends_with(&format!(":{LOAD_BALANCER_PORT}"));
+    if uses_node_load_balancer || !depends_on_old_machine(takeover, server) {
+        return None;
+    }
+    Some(blocker(
+        BlockerKind::TakeoverEndpoint,
+        format!(
+            "kube-proxy reaches the Kubernetes API at {server}, which depends on the old machines"
+        ),
+        "set the server in the ConfigMap kube-system/kube-proxy to a load balancer or a virtual IP, and restart kube-proxy; do the same for the old kubelets and the pod network",
+    ))
+}
+
+fn check_etcd_overrides(takeover: &TakeoverSurvey, node: &LiveNode) -> Option<Blocker> {
+    let overrides = node
+        .flag_values(API_SERVER, "etcd-servers-overrides")
+        .join(",");
+    let url = overrides
+        .split([',', '#', ';'])
+        .find(|url| depends_on_old_machine(takeover, url))?;
+    Some(blocker(
+        BlockerKind::TakeoverEtcd,
+        format!(
+            "the API server stores some resources in a second etcd at {url}, which would be lost with the old machines"
+        ),
+        "move that etcd to machines outside the cluster; if it stores only Events, remove etcd-servers-overrides from the old API servers and the cluster file",
+    ))
+}
+
+fn check_stored_data(takeover: &TakeoverSurvey) -> Option<Blocker> {
+    const COPY_HINT: &str = "copy the old API servers' current EncryptionConfiguration to importedEncryption in the secrets file";
+    let (message, next) = match takeover.etcd()?.key_mismatch.as_ref()? {
+KeyMismatch::Unreadable { etcd_key } => (
+format!("no key in the secrets file decrypts {etcd_key} in etcd"),
+format!("{COPY_HINT}; if the old API servers cannot read the object either, restore its key or delete the object with etcdctl"),
+),
+KeyMismatch::OtherWriteKey => (
+"new API servers would encrypt Secrets differently from the newest Secret in etcd, so the old API servers may be unable to read them".to_owned(),
+format!("{COPY_HINT}; if that is already the case, create any Secret through an old API server, and try again"),
+),
+};
+    Some(blocker(BlockerKind::TakeoverEncryption, message, next))
+}
+
 fn check_api_server(settings: &TakeoverSettings, server: &ApiServer) -> Vec<Blocker> {
     let mut found = Vec::new();
     let wanted = settings.config.configured_kubernetes_version();
@@ -264,6 +347,11 @@ fn check_flags(config: &MachineConfig, node: &LiveNode) -> Vec<Blocker> {
             default_audiences.as_str(),
         ),
         (BlockerKind::TakeoverEtcd, "etcd-prefix", "/registry"),
+        (
+            BlockerKind::TakeoverEtcd,
+            "etcd-servers-overrides",
+            "no override",
+        ),
     ] {
         let (running, wanted) = (old(flag, default), new(flag, default));
         if running != wanted {

@@ -6,7 +6,8 @@ use machine_pki::CaKind;
 use super::BlockerKind::*;
 use super::*;
 use crate::commands::apply::takeover::{
-    ApiServer, KeyFacts, LiveCluster, LiveEtcd, LiveNode, TakeoverSettings, TakeoverSurvey,
+    ApiServer, KeyFacts, KeyMismatch, LiveCluster, LiveEtcd, LiveNode, TakeoverSettings,
+    TakeoverSurvey,
 };
 use crate::failure::Failure;
 
@@ -58,6 +59,7 @@ impl World {
                 etcd: Ok(LiveEtcd::default()),
                 endpoint_addresses: vec![ip(100)],
                 endpoint_error: None,
+                kube_proxy_server: Some("https://192.0.2.100:6443".to_owned()),
                 front_proxy_fingerprints: Vec::new(),
                 dns_domain: Some("cluster.local".to_owned()),
             }),
@@ -214,6 +216,18 @@ fn every_difference_blocks_with_and_without_new_machines() {
         (TakeoverEncryption, |w| {
             w.takeover().settings.keys.has_imported_encryption = true
         }),
+        (TakeoverEncryption, |w| {
+            w.etcd().key_mismatch = Some(KeyMismatch::OtherWriteKey)
+        }),
+        (TakeoverPodNetwork, |w| {
+            w.live().nodes[0].needs_flannel_plugin = true
+        }),
+        (TakeoverEndpoint, |w| {
+            w.live().kube_proxy_server = Some("https://127.0.0.1:6443".into())
+        }),
+        (TakeoverEndpoint, |w| {
+            w.live().kube_proxy_server = Some("https://192.0.2.1:6443".into())
+        }),
         (TakeoverEndpoint, |w| {
             w.live().endpoint_addresses = vec![ip(2)]
         }),
@@ -366,5 +380,119 @@ fn finish_needs_proof_that_no_old_node_or_member_exists() {
     world.survey.nodes.as_mut().unwrap().push(node);
     assert_eq!(world.blockers(), [TakeoverUnfinished]);
     world.survey.members = Err("down".to_owned());
+    assert_eq!(world.blockers(), [TakeoverUnreachable]);
+}
+
+/// Returns the blockers for an old API server's flags and the fields of `cluster.apiServer`.
+fn api_server_blockers(old_flags: &str, fields: &str) -> Vec<BlockerKind> {
+    let mut world = World::taking_over("c1");
+    for (name, value) in old_flags.split(' ').filter_map(|flag| flag.split_once('=')) {
+        world.old_flag(name, value);
+    }
+    world.takeover().settings.config = parse(&format!("{CONFIG}  apiServer: {{{fields}}}\n"));
+    world.blockers()
+}
+
+#[test]
+fn default_api_server_of_kubeadm_has_no_blocker() {
+    let manifest =
+        include_str!("../../../../../../plan/tests/conformance/kubeadm-1.36.8/kube-apiserver.yaml");
+    let pod: serde_json::Value = serde_saphyr::from_str(manifest).unwrap();
+    let mut world = World::taking_over("c1");
+    for (name, value) in crate::live::objects::pod_flags(&pod) {
+        world.old_flag(&name, &value);
+    }
+    assert_eq!(world.steps(), JOIN_C1);
+}
+
+#[test]
+fn security_setting_blocks_until_the_file_has_an_equivalent() {
+    for (old, equivalent) in [
+        (
+            "anonymous-auth=False",
+            "extraArgs: {anonymous-auth: 'false'}",
+        ),
+        (
+            "tls-min-version=VersionTLS13",
+            "extraArgs: {tls-min-version: VersionTLS13}",
+        ),
+        (
+            "authorization-mode=RBAC,Node",
+            "extraArgs: {authorization-mode: 'RBAC,Node'}",
+        ),
+        (
+            "enable-admission-plugins=PodNodeSelector",
+            "extraArgs: {enable-admission-plugins: 'NodeRestriction,PodNodeSelector'}",
+        ),
+        (
+            "audit-policy-file=/srv/policy",
+            "auditPolicy: '{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}'",
+        ),
+        (
+            "oidc-issuer-url=https://id.example",
+            "authenticationConfiguration: '{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, jwt: [{issuer: {url: \"https://id.example\", audiences: [k]}, claimMappings: {username: {claim: sub, prefix: id}}}]}'",
+        ),
+    ] {
+        assert_eq!(api_server_blockers(old, ""), [TakeoverSecurity], "{old}");
+        assert_eq!(api_server_blockers(old, equivalent), [], "{old}");
+    }
+}
+
+#[test]
+fn file_must_not_weaken_the_defaults() {
+    for weaker in [
+        "extraArgs: {disable-admission-plugins: PodSecurity}",
+        "extraArgs: {enable-admission-plugins: PodNodeSelector}",
+        "extraArgs: {authorization-mode: 'Node,RBAC,AlwaysAllow'}",
+    ] {
+        let old = "authorization-mode=Node,RBAC enable-admission-plugins=NodeRestriction";
+        assert_eq!(
+            api_server_blockers(old, weaker),
+            [TakeoverSecurity],
+            "{weaker}"
+        );
+    }
+}
+
+#[test]
+fn files_that_talos_always_sets_do_not_block() {
+    let mut world = World::taking_over("c1");
+    world.old_flag("authorization-config", "/system/authorization.yaml");
+    assert_eq!(world.blockers(), [TakeoverSecurity]);
+    world.takeover().settings.section.from = machine_config::TakeoverSource::Talos;
+    assert_eq!(world.steps(), JOIN_C1);
+}
+
+#[test]
+fn second_etcd_must_be_in_the_file_and_outside_the_cluster() {
+    for (host, expected) in [(50, vec![]), (1, vec![TakeoverEtcd])] {
+        let value = format!("/events#https://192.0.2.{host}:2383");
+        let old = format!("etcd-servers-overrides={value}");
+        let fields = format!("extraArgs: {{etcd-servers-overrides: '{value}'}}");
+        assert_eq!(api_server_blockers(&old, &fields), expected);
+        assert!(api_server_blockers(&old, "").contains(&TakeoverEtcd));
+    }
+}
+
+#[test]
+fn config_update_needs_the_kubernetes_api_but_not_a_healthy_etcd() {
+    let mut world = World::taking_over("c1");
+    world.join("c1", 10);
+    world.change("c1");
+    world.etcd().members[0].silent = "down".to_owned();
+    assert_eq!(world.blockers(), []);
+    world.takeover().live = Err(Failure::unreachable("down"));
+    assert_eq!(world.blockers(), [TakeoverUnreachable]);
+    assert!(world.plan().blockers[0].next.contains("apply-config"));
+}
+
+#[test]
+fn finish_needs_proof_that_core_dns_loses_nothing() {
+    let mut world = World::running("c1");
+    world.configured("c1").is_in_takeover = true;
+    world.change("c1");
+    world.survey.core_dns_losses = Ok(vec!["the file hosts".to_owned()]);
+    assert_eq!(world.blockers(), [TakeoverDns]);
+    world.survey.core_dns_losses = Err("down".to_owned());
     assert_eq!(world.blockers(), [TakeoverUnreachable]);
 }
