@@ -15,7 +15,7 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 /// Limits the kills of one command, in case its output never repeats.
 const MAX_KILLS: usize = 40;
 
-/// How a command is interrupted before it may finish.
+/// The interruptions that a command must survive.
 #[derive(Clone, Copy)]
 pub enum Kills {
     None,
