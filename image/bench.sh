@@ -11,7 +11,7 @@ export MACHINED_BINARY MACHINECTL IMAGE_SCRIPTS=$here MACHINED=$MACHINED_BINARY
 "$here/../.ci/setup" tests
 # Only parts that boot machines, or weigh one, need the image.
 for part in "${@:-ready}"; do
-    case $part in ready | boot | encryption | upgrade | sizes)
+    case $part in ready | boot | encryption | upgrade | tunnel | sizes)
         need_packages binutils erofs-utils zstd
         need_qemu
         MACHINED_IMAGE=$("$here/build.sh")
@@ -31,6 +31,8 @@ if [[ " ${*:-terraform} " == *" terraform "* ]]; then
     "$here/../agent/terraform-provider/package.sh" "$MACHINECTL" "$PROVIDER_MIRROR" >&2
 fi
 export STORY_LOGS=$cache_root/bench
+# Snapshots must be outside STORY_LOGS, whose disks are deleted.
+export MACHINED_SNAPSHOTS=${MACHINED_SNAPSHOTS:-$cache_root/snapshots}
 mkdir -p "$STORY_LOGS"
 # However it ends, the disks go; consoles and files of what failed stay. Machines end with the bench by themselves.
 tidy() {

@@ -49,7 +49,9 @@ pub use registry::{PushedImage, Registry, peer_script};
 pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, release, upgrade};
 pub use repository::{Repository, SecretsFormat, private_lines};
 pub use requests::ApiRequests;
-pub use routed::{OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, Topology, enter_routed_network};
+pub use routed::{
+    OUTSIDE_ADDRESS, RoutedCluster, RoutedNode, Topology, enter_routed_network, tunnel,
+};
 pub use seed::{add_static_address, create_seed_disk, create_seed_iso};
 pub use server::{Server, empty_disk};
 pub use snapshot::{RoutedStage, Stage, cached_files};

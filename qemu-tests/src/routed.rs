@@ -2,6 +2,7 @@
 //! namespace. The test reaches every port and LoadBalancer address, as a host on the same network would.
 
 mod network;
+pub mod tunnel;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -52,26 +53,29 @@ pub struct RoutedCluster<'a> {
     test_dir: &'a TestDir,
     image: Image,
     machines: BTreeMap<&'static str, Machine>,
-    _registry: Registry,
+    _registry: Option<Registry>,
 }
 
 impl<'a> RoutedCluster<'a> {
-    /// Creates the network and the registry, and copies the add-ons' charts to the test's directory.
+    /// Creates the network. If there are add-ons, starts a registry and copies their charts to the
+    /// test's directory.
     pub(crate) fn new(topology: &'static Topology, test_dir: &'a TestDir) -> anyhow::Result<Self> {
         network::enter(topology.nodes)?;
         let home = test_dir.path().display().to_string();
-        let registry = Registry::filled_at(
-            (Ipv4Addr::UNSPECIFIED, REGISTRY_PORT).into(),
-            test_dir.path(),
-            "cluster-addons.sh",
-            &[&["push", &home], topology.addons].concat(),
-        )?;
+        let registry = (!topology.addons.is_empty()).then(|| {
+            Registry::filled_at(
+                (Ipv4Addr::UNSPECIFIED, REGISTRY_PORT).into(),
+                test_dir.path(),
+                "cluster-addons.sh",
+                &[&["push", &home], topology.addons].concat(),
+            )
+        });
         Ok(Self {
             topology,
             test_dir,
             image: Image::from_env()?,
             machines: BTreeMap::new(),
-            _registry: registry,
+            _registry: registry.transpose()?,
         })
     }
 

@@ -36,13 +36,33 @@ impl RoutedStage {
         self.snapshot().map(drop)
     }
 
+    /// Runs `steps` on this stage's snapshot, in a test directory called `name`. The stage runs first
+    /// if it has no snapshot.
+    pub(crate) fn continue_with(
+        &self,
+        name: &str,
+        steps: impl FnOnce(&mut RoutedCluster<'_>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.run_steps(name, Some(self.snapshot()?), steps, None)
+    }
+
     fn snapshot(&self) -> anyhow::Result<Entry> {
         Cache::clusters().get_or_create(self.key()?, |folder| self.run_saving_to(Some(folder)))
     }
 
     fn run_saving_to(&self, folder: Option<&Path>) -> anyhow::Result<()> {
         let previous = self.after.map(Self::snapshot).transpose()?;
-        let (started, test_dir) = (Instant::now(), TestDir::new(self.name)?);
+        self.run_steps(self.name, previous, self.steps, folder)
+    }
+
+    fn run_steps(
+        &self,
+        name: &str,
+        previous: Option<Entry>,
+        steps: impl FnOnce(&mut RoutedCluster<'_>) -> anyhow::Result<()>,
+        folder: Option<&Path>,
+    ) -> anyhow::Result<()> {
+        let (started, test_dir) = (Instant::now(), TestDir::new(name)?);
         let home = test_dir.path();
         if let Some(snapshot) = &previous {
             copy_directory(&snapshot.path().join(HOME), home)?;
@@ -52,24 +72,22 @@ impl RoutedStage {
             cluster.start_paused()?;
             load_memory(cluster.monitors()?, &snapshot.path())?;
         }
-        (self.steps)(&mut cluster)
+        steps(&mut cluster)
             .inspect_err(|_| save_support_bundle(home))
-            .with_context(|| format!("stage {} failed", self.name))?;
+            .with_context(|| format!("stage {name} failed"))?;
         if let Some(folder) = folder {
             save_memory(cluster.monitors()?, folder)?;
         }
         drop(cluster);
         if let Some(folder) = folder {
             // Each stage fills the registry again.
-            std::fs::remove_dir_all(home.join("registry"))?;
+            if !self.topology.addons.is_empty() {
+                std::fs::remove_dir_all(home.join("registry"))?;
+            }
             copy_directory(home, &folder.join(HOME))?;
         }
         test_dir.done();
-        eprintln!(
-            "stage {} passed in {} s",
-            self.name,
-            started.elapsed().as_secs()
-        );
+        eprintln!("stage {name} passed in {} s", started.elapsed().as_secs());
         Ok(())
     }
 

@@ -26,6 +26,7 @@ mod rollout;
 mod settings;
 mod table;
 mod traffic;
+mod tunnel;
 mod upgrade;
 mod vitals;
 
@@ -58,6 +59,9 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     if settings.wants("upgrade") {
         upgrade::compare(settings, table)?;
+    }
+    if settings.wants("tunnel") {
+        tunnel::compare(table)?;
     }
     let parts: [(&str, Part); 10] = [
         ("join", join::compare),

@@ -6,11 +6,12 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 16] = [
+const PARTS: [&str; 17] = [
     "ready",
     "boot",
     "encryption",
     "upgrade",
+    "tunnel",
     "join",
     "learner",
     "load",

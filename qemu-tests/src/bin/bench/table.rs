@@ -13,6 +13,41 @@ pub struct Table {
 impl Table {
     /// Adds a row whose target limits the ratio of our median to the peer's median.
     pub fn compare(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64], target: f64) {
+        self.add_ratio(
+            figure,
+            unit,
+            [ours, peer],
+            format!("ratio <= {target}"),
+            |ratio| ratio <= target,
+        );
+    }
+
+    /// Like [`Self::compare`], but higher values are better.
+    pub fn compare_at_least(
+        &mut self,
+        figure: &str,
+        unit: &str,
+        ours: &[f64],
+        peer: &[f64],
+        target: f64,
+    ) {
+        self.add_ratio(
+            figure,
+            unit,
+            [ours, peer],
+            format!("ratio >= {target}"),
+            |ratio| ratio >= target,
+        );
+    }
+
+    fn add_ratio(
+        &mut self,
+        figure: &str,
+        unit: &str,
+        [ours, peer]: [&[f64]; 2],
+        target: String,
+        is_met: impl FnOnce(f64) -> bool,
+    ) {
         let (a, b) = (median(ours), median(peer));
         let ratio = a / b;
         self.rows.push([
@@ -20,8 +55,8 @@ impl Table {
             format!("{} {unit}", number(a)),
             format!("{} {unit}", number(b)),
             format!("{ratio:.3}"),
-            format!("ratio <= {target}"),
-            verdict(ratio <= target),
+            target,
+            verdict(is_met(ratio)),
         ]);
         if ours.len() > 1 {
             self.note(format!("{figure}: each run: {ours:.2?} against {peer:.2?}"));
@@ -171,6 +206,8 @@ mod tests {
         table.compare_worst("gap", "s", &[0.5, 1.5], &[4.0], 1.0);
         table.compare_overhead("way", "ms", &[1.1, 1.3, 9.0], &[1.0, 1.0, 1.0], 0.2);
         table.compare_overhead("long way", "ms", &[1.5], &[1.0], 0.2);
+        table.compare_at_least("high rate", "MB/s", &[9.5], &[10.0], 0.9);
+        table.compare_at_least("low rate", "MB/s", &[8.5], &[10.0], 0.9);
         let text = table.to_string();
         let line = |name: &str| {
             let mut lines = text.lines().filter(|line| line.starts_with(name));
@@ -181,6 +218,7 @@ mod tests {
         assert!(line("gap").contains("1.500") && line("gap").ends_with("MISSED"));
         assert!(line("way").contains("+0.300") && line("way").ends_with("MISSED"));
         assert!(line("long way").contains("+0.500") && line("long way").ends_with("MISSED"));
+        assert!(line("high rate").ends_with("met") && line("low rate").ends_with("MISSED"));
         assert!(line("small").ends_with("met"));
         assert!(line("nothing").ends_with("MISSED"));
     }
