@@ -28,13 +28,21 @@ pub fn create_seed_iso(iso: &Path, config: &Path) -> anyhow::Result<()> {
     run("xorriso", &args)
 }
 
-/// Adds a `network-config` in Proxmox's format to a seed disk. It gives the machine's NIC this static address.
+/// Adds a version 2 `network-config` to a seed disk. It gives the machine's NIC this static address,
+/// and has a second entry, `eth7`, that matches no NIC.
 pub fn add_static_address(disk: &Path, address: &str) -> anyhow::Result<()> {
     let file = disk.with_extension("network-config");
     let text = format!(
-        "version: 1\nconfig:\n- type: physical\n  name: eth0\n  mac_address: '52:54:00:12:34:56'\n  subnets:\n  \
-         - {{type: static, address: '{address}', netmask: '255.255.255.0', gateway: '10.0.2.2'}}\n\
-         - {{type: nameserver, address: ['10.0.2.3'], search: [example]}}\n"
+        "version: 2
+ethernets:
+  uplink:
+    match: {{macaddress: '52:54:00:12:34:56'}}
+    addresses: [{address}/24]
+    routes: [{{to: default, via: 10.0.2.2}}]
+    nameservers: {{addresses: [10.0.2.3], search: [example]}}
+  eth7:
+    addresses: [192.0.2.7/24]
+"
     );
     put(&file, &text)?;
     let name = "::network-config".as_ref();

@@ -10,6 +10,8 @@ use qemu_tests::{
 const HAS_SEED_NETWORK: &str = "until ip -o address | grep ' 10.0.2.15/24 ' | grep -v dynamic && ip route | grep '^default via 10.0.2.2 ' && \
                                 grep -x 'search example' /run/systemd/resolve/resolv.conf; do sleep 1; done";
 
+const UNMATCHED_NIC: &str = "8:3 no NIC matches the name eth7 (this machine has ";
+
 #[test]
 fn first_config_is_read_from_a_systemd_credential_or_nocloud_seed() -> anyhow::Result<()> {
     let (image, test_dir) = (Image::from_env()?, TestDir::new("first-config")?);
@@ -80,7 +82,7 @@ fn first_config_is_read_from_a_systemd_credential_or_nocloud_seed() -> anyhow::R
         ..with_seed
     };
     let mut machine = Machine::boot(&image, &test_dir, &without_seed)?;
-    machine.console("applied the seed's network-config", 180)?;
+    machine.console(UNMATCHED_NIC, 180)?;
     machine.sh(HAS_SEED_NETWORK, 60)?;
     let (node, config) = (format!("cp1={}", machine.api), config.display().to_string());
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
@@ -89,6 +91,10 @@ fn first_config_is_read_from_a_systemd_credential_or_nocloud_seed() -> anyhow::R
         120,
     )?;
     machine.sh(HAS_SEED_NETWORK, 60)?;
+    machine.console(
+        &format!("seed-network-ignored network-config: {UNMATCHED_NIC}"),
+        180,
+    )?;
     machine.cut_power();
     test_dir.done();
     Ok(())

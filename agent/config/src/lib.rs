@@ -77,7 +77,10 @@ pub use secrets::{
     ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION, MachineRecoveryKey, RegistryCredentials,
     ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
 };
-pub use seed_network::{is_cloud_init_network_config, parse_cloud_init_network_config};
+pub use seed_network::{
+    PhysicalNic, SeedFinding, SeedNetwork, is_cloud_init_network_config, network_config_v1,
+    parse_cloud_init_network_config,
+};
 pub use signing_keys::{
     KeyHistory, RotationScope, SecondTrustedKey, SigningKey, SigningKeyKind, SigningKeys,
 };

@@ -1,302 +1,156 @@
-//! Reads the `network-config` of a NoCloud seed: version 1 of cloud-init's format, as Proxmox writes it.
+//! Reads the `network-config` of a NoCloud seed, in version 1 or 2 of cloud-init's format.
+//!
+//! A problem has one of three effects:
+//!
+//! - An invalid value, such as an address, rejects the whole file.
+//! - A mistake, such as a misspelt key, fails validation. A machine reports the mistake and applies
+//!   the rest of the file, because the machine may have no other way to get an address.
+//! - A warning is only reported.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+mod nics;
+mod reader;
+mod stored;
+mod v1;
+mod v2;
+mod values;
+mod write;
 
-use ipnet::IpNet;
+pub use nics::{PhysicalNic, SeedFinding};
+use reader::Reader;
+use values::{entries, optional, problem};
+pub use write::network_config_v1;
 
 use crate::problem::{ConfigValidationError, ConfigValidationErrors};
-use crate::types::{Interface, InterfaceSelector, NetworkSettings, Route, check_dns_subdomain};
-use crate::yaml::{self, YamlNode, YamlValue};
+use crate::suggest::closest_match;
+use crate::types::NetworkSettings;
+use crate::yaml::{self, SourcePosition, YamlNode};
 
 const USE_CONFIG: &str = "set the network in machine.network of the MachineConfig instead";
 
-/// Whether the input looks like a cloud-init `network-config` of version 1.
-#[must_use]
-pub fn is_cloud_init_network_config(bytes: &[u8]) -> bool {
-    parse(bytes).is_ok_and(|root| version(&root) == Some("1") && root.get("config").is_some())
+/// The settings of a `network-config` file, and the problems that do not prevent their use.
+#[derive(Debug, Clone, Default)]
+pub struct SeedNetwork {
+    pub settings: NetworkSettings,
+    /// The position in the file of each interface in `settings`.
+    positions: Vec<SourcePosition>,
+    mistakes: Vec<ConfigValidationError>,
+    warnings: Vec<ConfigValidationError>,
 }
 
-/// Parses a cloud-init `network-config`: physical NICs with static or DHCP addresses, their routes,
-/// and DNS servers.
+impl SeedNetwork {
+    /// Parses a file as a machine does.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first invalid or unsupported value, with the mistakes that were found before it.
+    pub fn parse(bytes: &[u8]) -> Result<Self, ConfigValidationErrors> {
+        read(bytes, Reader::default())
+    }
+
+    /// Checks a file before it is put on a seed, and returns its warnings.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::parse`], and also for mistakes such as unknown keys.
+    pub fn validate(bytes: &[u8]) -> Result<Vec<String>, ConfigValidationErrors> {
+        let seed = Self::parse(bytes)?;
+        if !seed.mistakes.is_empty() {
+            return Err(ConfigValidationErrors::new(seed.mistakes, 0));
+        }
+        let mut warnings = seed.unlikely_name_warnings();
+        warnings.extend(seed.warnings);
+        warnings.sort();
+        Ok(warnings.iter().map(ToString::to_string).collect())
+    }
+}
+
+/// Whether the input looks like a cloud-init `network-config`, even if it has a misspelt key.
+#[must_use]
+pub fn is_cloud_init_network_config(bytes: &[u8]) -> bool {
+    const SECTIONS: [&str; 5] = ["config", "ethernets", "bonds", "bridges", "vlans"];
+    let documents = parse_documents(bytes).unwrap_or_default();
+    let Some(document) = documents.first() else {
+        return false;
+    };
+    let root = document.get("network").unwrap_or(document);
+    let has_section =
+        entries(root).any(|(name, _, _)| closest_match(name, SECTIONS.iter().copied()).is_some());
+    document.get("apiVersion").is_none()
+        && (is_disabled(root)
+            || root.get("ethernets").is_some()
+            || (has_section && root.get("version").is_some()))
+}
+
+/// Returns the settings of a cloud-init `network-config`: physical NICs with static or DHCP
+/// addresses, their routes, and DNS servers.
 ///
 /// # Errors
 ///
-/// Returns the first value that is invalid or unsupported. A network is never applied partially.
+/// Fails like [`SeedNetwork::parse`].
 pub fn parse_cloud_init_network_config(
     bytes: &[u8],
 ) -> Result<NetworkSettings, ConfigValidationErrors> {
-    parse_network(&parse(bytes)?).map_err(|problem| ConfigValidationErrors::new(vec![problem], 0))
+    SeedNetwork::parse(bytes).map(|seed| seed.settings)
 }
 
-fn parse(bytes: &[u8]) -> Result<YamlNode, ConfigValidationErrors> {
+/// Returns the YAML documents that are not empty.
+fn parse_documents(bytes: &[u8]) -> Result<Vec<YamlNode>, ConfigValidationErrors> {
     let mut problems = Vec::new();
-    let documents =
+    let mut documents =
         yaml::parse_expanding_aliases(crate::read::checked_utf8_text(bytes)?, &mut problems);
     if !problems.is_empty() {
         return Err(ConfigValidationErrors::new(problems, 0));
     }
-    let root = documents.first().ok_or_else(|| {
-        ConfigValidationErrors::for_whole_input(
-            "the cloud-init network-config file is empty",
-            USE_CONFIG,
-        )
-    })?;
-    Ok(root.get("network").unwrap_or(root).clone())
+    documents.retain(|document| !document.is_null());
+    Ok(documents)
 }
 
-fn version(root: &YamlNode) -> Option<&str> {
-    root.get("version")?.text()
-}
-
-fn parse_network(root: &YamlNode) -> Result<NetworkSettings, ConfigValidationError> {
-    if version(root) != Some("1") {
-        let at = root.get("version").unwrap_or(root);
-        return Err(problem(
-            at,
-            "only version 1 of cloud-init's network-config is supported",
-            USE_CONFIG,
-        ));
+fn read(bytes: &[u8], mut reader: Reader) -> Result<SeedNetwork, ConfigValidationErrors> {
+    let outcome = read_documents(&parse_documents(bytes)?, &mut reader);
+    let mut seed = reader.finish();
+    if let Err(error) = outcome {
+        seed.mistakes.push(error);
+        return Err(ConfigValidationErrors::new(seed.mistakes, 0));
     }
-    let mut network = NetworkSettings::default();
-    for entry in list(Some(required(root, "config")?)) {
-        let kind = required(entry, "type")?;
-        match kind.text() {
-            Some("physical") => add_physical_nic(entry, &mut network)?,
-            Some("nameserver") => {
-                add_dns_settings(entry.get("address"), entry.get("search"), &mut network)?
-            }
-            _ => {
-                return Err(problem(
-                    kind,
-                    "only network-config entries of type physical and nameserver are supported",
-                    USE_CONFIG,
-                ));
-            }
-        }
-    }
-    Ok(network)
+    Ok(seed)
 }
 
-fn add_physical_nic(
-    entry: &YamlNode,
-    network: &mut NetworkSettings,
+fn read_documents(
+    documents: &[YamlNode],
+    reader: &mut Reader,
 ) -> Result<(), ConfigValidationError> {
-    let mut interface = Interface {
-        selector: selector(entry)?,
-        virtual_link: None,
-        dhcp: false,
-        dhcp_ipv4: true,
-        dhcp_ipv6: true,
-        dhcp_metric: None,
-        addresses: Vec::new(),
-        routes: Vec::new(),
-        rules: Vec::new(),
-        mtu: optional(entry, "mtu").map(mtu).transpose()?,
+    let Some(mut root) = documents.first() else {
+        return Ok(());
     };
-    let (mut ipv4, mut ipv6) = (false, false);
-    for subnet in list(entry.get("subnets")) {
-        let kind = required(subnet, "type")?;
-        match kind.text().unwrap_or_default() {
-            "static" | "static6" => interface.addresses.push(parse_cidr(subnet, "address")?),
-            "dhcp" | "dhcp4" => ipv4 = true,
-            "dhcp6" | "ipv6_slaac" | "ipv6_dhcpv6-stateful" | "ipv6_dhcpv6-stateless" => {
-                ipv6 = true
-            }
-            "manual" => {}
-            _ => {
-                return Err(problem(
-                    kind,
-                    "unknown subnet type in network-config",
-                    "use one of the subnet types static, static6, dhcp4, dhcp6 or ipv6_slaac",
-                ));
-            }
-        }
-        add_routes(subnet, &mut interface)?;
-        add_dns_settings(
-            subnet.get("dns_nameservers"),
-            subnet.get("dns_search"),
-            network,
-        )?;
+    if let Some(second) = documents.get(1) {
+        reader.mistake(
+            second.place,
+            "only the first YAML document of network-config is used",
+            "merge the documents",
+        );
     }
-    // Without DHCP, `dhcp_ipv4` and `dhcp_ipv6` keep the same defaults as in a machine config.
-    if ipv4 || ipv6 {
-        (interface.dhcp, interface.dhcp_ipv4, interface.dhcp_ipv6) = (true, ipv4, ipv6);
+    if let Some(inner) = root.get("network") {
+        reader.check_keys(root, "network", "")?;
+        root = inner;
     }
-    network.interfaces.push(interface);
-    Ok(())
-}
-
-/// Selects the NIC by MAC address if the entry has one. cloud-init renames a NIC to `name`, but the
-/// agent does not.
-fn selector(entry: &YamlNode) -> Result<InterfaceSelector, ConfigValidationError> {
-    if let Some(node) = optional(entry, "mac_address") {
-        let mac = node.text().unwrap_or_default().to_ascii_lowercase();
-        let is_byte =
-            |part: &str| part.len() == 2 && part.bytes().all(|digit| digit.is_ascii_hexdigit());
-        if mac.len() != 17 || !mac.split(':').all(is_byte) {
-            return Err(problem(
-                node,
-                "invalid MAC address",
-                "write a MAC address such as 52:54:00:12:34:56",
-            ));
-        }
-        return Ok(InterfaceSelector::HardwareAddress(mac));
+    if root.is_null() || is_disabled(root) {
+        return Ok(());
     }
-    let node = required(entry, "name")?;
-    let name = node.text().unwrap_or_default();
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if !(1..=15).contains(&name.len()) || !name.bytes().all(allowed) {
-        return Err(problem(
-            node,
-            "invalid interface name in network-config",
-            "select the NIC with mac_address",
-        ));
-    }
-    Ok(InterfaceSelector::Name(name.to_owned()))
-}
-
-fn mtu(node: &YamlNode) -> Result<u32, ConfigValidationError> {
-    let mtu = node.text().and_then(|text| text.parse().ok());
-    mtu.filter(|mtu| (576..=65535).contains(mtu))
-        .ok_or_else(|| problem(node, "invalid MTU", "use an MTU between 576 and 65535"))
-}
-
-fn add_routes(subnet: &YamlNode, interface: &mut Interface) -> Result<(), ConfigValidationError> {
-    let mut add = |to: Option<IpNet>, entry: &YamlNode| -> Result<(), ConfigValidationError> {
-        let via = optional(entry, "gateway").map(address).transpose()?;
-        let default = via.map(|via| match via {
-            IpAddr::V4(_) => IpNet::new_assert(Ipv4Addr::UNSPECIFIED.into(), 0),
-            IpAddr::V6(_) => IpNet::new_assert(Ipv6Addr::UNSPECIFIED.into(), 0),
-        });
-        let Some(to) = to.or(default) else {
-            return Ok(());
-        };
-        let in_own_subnet = |via: IpAddr| interface.addresses.iter().any(|own| own.contains(&via));
-        interface.routes.push(Route {
-            to: to.trunc(),
-            via,
-            metric: entry
-                .get("metric")
-                .and_then(YamlNode::text)
-                .and_then(|text| text.parse().ok()),
-            on_link: via.is_some_and(|via| !in_own_subnet(via)),
-            table: None,
-        });
-        Ok(())
-    };
-    add(None, subnet)?;
-    for route in list(subnet.get("routes")) {
-        let key = if route.get("destination").is_some() {
-            "destination"
-        } else {
-            "network"
-        };
-        add(Some(parse_cidr(route, key)?), route)?;
-    }
-    Ok(())
-}
-
-fn add_dns_settings(
-    servers: Option<&YamlNode>,
-    domains: Option<&YamlNode>,
-    network: &mut NetworkSettings,
-) -> Result<(), ConfigValidationError> {
-    for server in list(servers) {
-        let server = address(server)?;
-        if !network.nameservers.contains(&server) {
-            network.nameservers.push(server);
-        }
-    }
-    for node in list(domains) {
-        let domain = node
-            .text()
-            .unwrap_or_default()
-            .trim_end_matches('.')
-            .to_ascii_lowercase();
-        // A host without a search domain has "." in its resolv.conf, and Proxmox copies that.
-        if domain.is_empty() || network.search_domains.contains(&domain) {
-            continue;
-        }
-        check_dns_subdomain(&domain).map_err(|_| {
-            problem(
-                node,
-                "invalid search domain",
-                "write a DNS search domain such as example.com",
-            )
-        })?;
-        network.search_domains.push(domain);
-    }
-    Ok(())
-}
-
-/// Parses `key` in CIDR notation, or as an address with a separate `netmask` or `prefix` field.
-fn parse_cidr(entry: &YamlNode, key: &str) -> Result<IpNet, ConfigValidationError> {
-    let node = required(entry, key)?;
-    if let Some(range) = node.text().and_then(|text| text.parse().ok()) {
-        return Ok(range);
-    }
-    let ip = address(node)?;
-    let mask = optional(entry, "prefix").map_or_else(|| required(entry, "netmask"), Ok)?;
-    let text = mask.text().unwrap_or_default();
-    let length = text.parse::<u8>().ok();
-    let length = length.or_else(|| ipnet::ip_mask_to_prefix(text.parse().ok()?).ok());
-    length
-        .and_then(|length| IpNet::new(ip, length).ok())
-        .ok_or_else(|| {
-            problem(
-                mask,
-                "invalid netmask",
-                "write a netmask such as 255.255.255.0, or a prefix length such as 24",
-            )
-        })
-}
-
-fn address(node: &YamlNode) -> Result<IpAddr, ConfigValidationError> {
-    let address = node.text().and_then(|text| text.parse().ok());
-    address.ok_or_else(|| {
-        problem(
-            node,
-            "invalid IP address",
-            "write an IP address such as 192.0.2.11",
-        )
-    })
-}
-
-/// Returns the node's list entries. Like cloud-init, accepts a single value in place of a list.
-fn list(node: Option<&YamlNode>) -> &[YamlNode] {
-    match node {
-        Some(YamlNode {
-            body: YamlValue::List(entries),
-            ..
-        }) => entries,
-        Some(node) if !node.is_null() => std::slice::from_ref(node),
-        _ => &[],
+    let version = optional(root, "version");
+    match version.and_then(YamlNode::text) {
+        Some("1") => v1::read(root, reader),
+        Some("2") => v2::read(root, reader),
+        _ => Err(problem(
+            version.unwrap_or(root).place,
+            "the version of network-config must be 1 or 2",
+            "write version: 1 beside config, or version: 2 beside ethernets",
+        )),
     }
 }
 
-fn optional<'a>(entry: &'a YamlNode, key: &str) -> Option<&'a YamlNode> {
-    entry.get(key).filter(|node| !node.is_null())
-}
-
-fn required<'a>(entry: &'a YamlNode, key: &str) -> Result<&'a YamlNode, ConfigValidationError> {
-    optional(entry, key).ok_or_else(|| {
-        problem(
-            entry,
-            &format!("the required key {key} is missing from network-config"),
-            "add the missing key to this network-config entry",
-        )
-    })
-}
-
-fn problem(at: &YamlNode, message: &str, hint: &str) -> ConfigValidationError {
-    ConfigValidationError {
-        line: at.place.line,
-        column: at.place.column,
-        path: String::new(),
-        message: message.to_owned(),
-        hint: Some(hint.to_owned()),
-        conflicts_with_pod_subnet: false,
-    }
+/// `config: disabled` leaves the network to the OS image's defaults.
+fn is_disabled(root: &YamlNode) -> bool {
+    root.get("config").and_then(YamlNode::text) == Some("disabled")
 }
 
 #[cfg(test)]

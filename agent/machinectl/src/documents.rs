@@ -44,8 +44,8 @@ pub enum ParsedFile {
     Machine(Box<ConfigDocument>),
     /// A file that contains only a cluster's secrets.
     Secrets(PathBuf),
-    /// The `network-config` of a NoCloud seed.
-    SeedNetwork(PathBuf),
+    /// The `network-config` of a NoCloud seed, with its warnings.
+    SeedNetwork(PathBuf, Vec<String>),
     /// A cluster file.
     Cluster(Box<ClusterFile>),
 }
@@ -101,7 +101,7 @@ pub fn read_configs_or_clusters(
                 }
             }
             Ok(ParsedFile::Secrets(path)) => secrets_files.push(path),
-            Ok(ParsedFile::SeedNetwork(path)) => {
+            Ok(ParsedFile::SeedNetwork(path, _)) => {
                 let message = format!(
                     "{}: this is the network-config file of a NoCloud seed, not a machine config",
                     path.display()
@@ -241,9 +241,12 @@ fn parse_file(
         return Ok(ParsedFile::Cluster(Box::new(cluster)));
     }
     let locate = |problems: ConfigValidationErrors| locate_problems(&[(path, 0)], &problems);
-    if machine_config::is_cloud_init_network_config(&own) {
-        return match machine_config::parse_cloud_init_network_config(&own).map_err(locate) {
-            Ok(_) => Ok(ParsedFile::SeedNetwork(path.to_owned())),
+    // Only its name identifies a `network-config` that is empty or is not valid YAML.
+    let has_seed_name =
+        path.ends_with("network-config") && !String::from_utf8_lossy(&own).contains("apiVersion");
+    if has_seed_name || machine_config::is_cloud_init_network_config(&own) {
+        return match machine_config::SeedNetwork::validate(&own).map_err(locate) {
+            Ok(warnings) => Ok(ParsedFile::SeedNetwork(path.to_owned(), warnings)),
             Err(problems) => Err(refusal(problems_to_failure(path, &problems), problems)),
         };
     }

@@ -321,7 +321,7 @@ fn validate_checks_the_network_config_of_a_proxmox_seed() {
     let json = run_ok(&home, &["validate", "network-config", "-o", "json"]);
     assert_eq!(
         serde_json::from_str::<serde_json::Value>(&json).unwrap(),
-        serde_json::json!([{ "file": "network-config", "valid": true, "kind": "SeedNetworkConfig" }])
+        serde_json::json!([{ "file": "network-config", "valid": true, "kind": "SeedNetworkConfig", "warnings": [] }])
     );
 
     let invalid = PROXMOX_NETWORK_CONFIG.replace("192.0.2.11", "192.0.2.311");
@@ -329,6 +329,31 @@ fn validate_checks_the_network_config_of_a_proxmox_seed() {
     let (code, out, err) = run(&home, &["validate", "network-config"]);
     assert_eq!((code, out.as_str()), (3, ""), "{err}");
     assert!(err.contains("network-config:8:"), "{err}");
+}
+
+#[test]
+fn validate_reports_misspelt_keys_and_unlikely_names_in_a_network_config() {
+    const DHCP: &str = "version: 2\nethernets:\n  eth0:\n    dhcp4: true\n";
+    let home = home();
+    let misspelt = DHCP.replace("dhcp4", "dchp4");
+    for (name, text, expected_code, expected) in [
+        ("net.yaml", DHCP, 0, "warning: net.yaml:3:3 the name eth0"),
+        ("net.yaml", misspelt.as_str(), 3, "did you mean dhcp4?"),
+        (
+            "network-config",
+            "# version: 1\n",
+            0,
+            "valid: the network-config",
+        ),
+    ] {
+        std::fs::write(home.path().join(name), text).unwrap();
+        let (code, out, err) = run(&home, &["validate", name]);
+        assert_eq!(code, expected_code, "{err}");
+        assert!(
+            out.contains(expected) || err.contains(expected),
+            "{out}{err}"
+        );
+    }
 }
 
 #[test]

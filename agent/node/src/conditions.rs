@@ -81,6 +81,8 @@ pub enum ConditionKind {
     TangServerFailed,
     /// A NoCloud seed that is attached to an encrypted machine has secrets in clear text.
     SeedHasSecrets,
+    /// A part of the seed's `network-config` is invalid or matches no NIC.
+    SeedNetworkIgnored,
     /// A pod writes to a host path that is lost at the next reboot.
     HostPathInMemory,
     /// The machine has no file of an extension that its config names.
@@ -96,7 +98,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::DiskUnhealthy,
@@ -131,6 +133,7 @@ impl ConditionKind {
         Self::DiskKeyFailed,
         Self::TangServerFailed,
         Self::SeedHasSecrets,
+        Self::SeedNetworkIgnored,
         Self::HostPathInMemory,
         Self::ExtensionMissing,
         Self::ExtensionFailed,
@@ -176,6 +179,7 @@ impl ConditionKind {
             Self::DiskKeyFailed => "disk-key-failed",
             Self::TangServerFailed => "tang-server-failed",
             Self::SeedHasSecrets => "seed-has-secrets",
+            Self::SeedNetworkIgnored => "seed-network-ignored",
             Self::HostPathInMemory => "host-path-in-memory",
             Self::ExtensionMissing => "extension-missing",
             Self::ExtensionFailed => "extension-failed",
@@ -279,6 +283,9 @@ impl ConditionKind {
             }
             Self::SeedHasSecrets => {
                 "detach the seed from the machine and delete it; the machine no longer needs it"
+            }
+            Self::SeedNetworkIgnored => {
+                "set machine.network.interfaces, which replaces the seed's network-config; machinectl host network lists the NICs"
             }
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"

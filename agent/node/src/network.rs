@@ -6,5 +6,6 @@ pub(crate) mod links;
 pub(crate) mod proxy;
 pub mod reachability;
 pub mod routes;
+pub mod seed;
 pub(crate) mod stable_address;
 pub(crate) mod tunnel;

@@ -8,4 +8,5 @@ pub fn check(bytes: &[u8]) {
         Err(problems) => assert!(problems.len() > 0 && !problems.to_string().is_empty()),
     }
     let _ = machine_config::parse_secrets_file(bytes);
+    let _ = machine_config::SeedNetwork::validate(bytes);
 }

@@ -92,6 +92,7 @@ pub(super) fn validate(
         interfaces,
         ethernet: ethernet::validate(&section.ethernet, &at.key("ethernet"), report),
         nameservers,
+        keeps_dhcp_dns: false,
         search_domains: section.search_domains,
         hosts,
         time_servers: section.time_servers,

@@ -1,3 +1,6 @@
+mod version1;
+mod version2;
+
 use super::*;
 
 const PROXMOX: &str = "version: 1
@@ -28,6 +31,30 @@ fn config_network(section: &str) -> NetworkSettings {
         .config
         .network()
         .clone()
+}
+
+/// Reads a file as a machine does after it has stored the file.
+fn on_machine(text: &str) -> SeedNetwork {
+    SeedNetwork::from_stored(SeedNetwork::stored_form(text).as_bytes())
+}
+
+/// Returns the settings of a file that must pass validation.
+fn valid(text: &str) -> NetworkSettings {
+    SeedNetwork::validate(text.as_bytes()).expect(text);
+    on_machine(text).settings
+}
+
+fn warnings(text: &str) -> String {
+    SeedNetwork::validate(text.as_bytes())
+        .expect(text)
+        .join("; ")
+}
+
+fn assert_refused(text: &str, expected: &str) {
+    let error = SeedNetwork::validate(text.as_bytes())
+        .expect_err(text)
+        .to_string();
+    assert!(error.contains(expected), "{error}");
 }
 
 #[test]
@@ -73,30 +100,27 @@ config:
     );
     assert_eq!(
         parse_cloud_init_network_config(seed.as_bytes()).unwrap(),
-        expected
+        NetworkSettings {
+            keeps_dhcp_dns: true,
+            ..expected
+        }
     );
 }
 
 #[test]
 fn invalid_network_config_value_is_rejected_with_line_and_column() {
     for (old, new, expected) in [
-        ("version: 1", "version: 2", "1:10 only version 1"),
+        ("version: 1", "version: 3", "1:10 the version"),
         (
             "physical",
             "bond",
-            "3:13 only network-config entries of type physical and nameserver",
+            "3:13 only network-config entries of type physical, nameserver and route",
         ),
         ("BC:24", "BC-24", "5:20 invalid MAC address"),
         ("type: static", "type: statik", "7:15 unknown subnet type"),
         ("'192.0.2.11'", "192.0.2.311", "8:18 invalid IP address"),
         ("255.255.255.0", "255.0.255.0", "9:18 invalid netmask"),
-        ("netmask", "mask", "netmask is missing"),
-        // A line break would add a setting to systemd-resolved's file.
-        (
-            "'example'",
-            "\"a\\nDNS=192.0.2.66\"",
-            "15:9 invalid search domain",
-        ),
+        ("address", "adress", "address is missing"),
     ] {
         let text = PROXMOX.replacen(old, new, 1);
         let error = parse_cloud_init_network_config(text.as_bytes())
@@ -104,7 +128,6 @@ fn invalid_network_config_value_is_rejected_with_line_and_column() {
             .to_string();
         assert!(error.contains(expected), "{error}");
     }
-    assert!(parse_cloud_init_network_config(b"").is_err());
 }
 
 #[test]

@@ -27,6 +27,8 @@ pub struct NetworkSettings {
     pub ethernet: Vec<EthernetSettings>,
     /// The DNS servers. If empty, the servers from DHCP are used.
     pub nameservers: Vec<IpAddr>,
+    /// Whether the DNS servers from DHCP are used beside `nameservers`. A machine config never sets this.
+    pub keeps_dhcp_dns: bool,
     /// The DNS search domains.
     pub search_domains: Vec<String>,
     /// Extra entries for `/etc/hosts`, each an address with its hostnames.
@@ -46,6 +48,7 @@ impl NetworkSettings {
             merged.interfaces.clone_from(&seed.interfaces);
             if self.nameservers.is_empty() {
                 merged.nameservers.clone_from(&seed.nameservers);
+                merged.keeps_dhcp_dns = seed.keeps_dhcp_dns;
             }
             if self.search_domains.is_empty() {
                 merged.search_domains.clone_from(&seed.search_domains);

@@ -53,13 +53,9 @@ pub(super) fn run(
                 format!("{}: valid: cluster secrets\n", path.display()),
                 json!({ "file": path, "valid": true, "kind": "ClusterSecrets" }),
             ),
-            Ok(ParsedFile::SeedNetwork(path)) => (
-                format!(
-                    "{}: valid: the network-config of a NoCloud seed\n",
-                    path.display()
-                ),
-                json!({ "file": path, "valid": true, "kind": "SeedNetworkConfig" }),
-            ),
+            Ok(ParsedFile::SeedNetwork(path, warnings)) => {
+                describe_seed_network(&path, &warnings, output)
+            }
             Err(refusal) => {
                 let value = refusal_to_json(&refusal);
                 refused.push(refusal);
@@ -126,6 +122,22 @@ fn describe_cluster(cluster: &ClusterFile, output: OutputArgs) -> (String, Value
         "file": path, "valid": true, "kind": "Cluster", "cluster": name, "machines": machines, "warnings": warnings,
     });
     (line, value)
+}
+
+/// Prints the warnings of a seed's `network-config`, and returns its summary line and its JSON.
+fn describe_seed_network(path: &Path, warnings: &[String], output: OutputArgs) -> (String, Value) {
+    if output.format == OutputFormat::Table {
+        for warning in warnings {
+            crate::tell!("warning: {}:{warning}", path.display());
+        }
+    }
+    (
+        format!(
+            "{}: valid: the network-config of a NoCloud seed\n",
+            path.display()
+        ),
+        json!({ "file": path, "valid": true, "kind": "SeedNetworkConfig", "warnings": warnings }),
+    )
 }
 
 fn summary_line(document: &ConfigDocument) -> String {

@@ -17,7 +17,9 @@ use std::net::IpAddr;
 use machine_config::MachineConfig;
 use machined_proto::v1::HostCheck;
 
+use crate::conditions::ConditionKind;
 use crate::network::interfaces;
+use crate::network::seed::seed_findings_for_config;
 pub use link::check_links_and_gateways;
 
 /// The result of a check that found a broken item.
@@ -47,7 +49,17 @@ pub async fn run_checks(config: &MachineConfig, mut peers: ClusterPeers) -> Vec<
         path_mtu::check_paths(&peers),
         servers::check_cluster(config, &peers.control_planes),
     );
-    [links, ports, dns, time, registries, path_mtu, cluster].concat()
+    let seed = Box::pin(check_seed_network(config)).await;
+    [seed, links, ports, dns, time, registries, path_mtu, cluster].concat()
+}
+
+async fn check_seed_network(config: &MachineConfig) -> Vec<HostCheck> {
+    let findings = seed_findings_for_config(config).await;
+    let next_step = ConditionKind::SeedNetworkIgnored.default_next_step();
+    findings
+        .into_iter()
+        .map(|finding| Subject::new("link", "network-config").warning(finding.message, next_step))
+        .collect()
 }
 
 /// The item that a check tests.

@@ -107,12 +107,12 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
     for address in &interface.addresses {
         push_key_value(&mut text, "Address", address);
     }
+    let dns = yes_no(network.nameservers.is_empty() || network.keeps_dhcp_dns);
     if interface.dhcp {
         // DNS and NTP servers in the config replace those from DHCP, and the hostname always comes
         // from the config. Leases are tied to the MAC address, because the machine ID may change at
         // every boot or be the same on all boards of a model. Leases are not released at a reboot,
         // because other machines depend on the node's address.
-        let dns = yes_no(network.nameservers.is_empty());
         push_section_header(&mut text, "DHCPv4");
         push_key_value(&mut text, "ClientIdentifier", "mac");
         push_key_value(&mut text, "SendRelease", "no");
@@ -129,7 +129,6 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
         }
     }
     if uses_dhcpv6 {
-        let dns = yes_no(network.nameservers.is_empty());
         push_section_header(&mut text, "DHCPv6");
         push_key_value(&mut text, "DUIDType", "link-layer");
         push_key_value(&mut text, "SendRelease", "no");
@@ -191,6 +190,16 @@ mod tests {
     /// The image's default network file, which applies to machines without a config.
     const IMAGE_DEFAULT: &str =
         include_str!("../../../../image/tree/usr/lib/systemd/network/89-default.network");
+
+    #[test]
+    fn seed_with_dhcp_and_nameservers_also_uses_the_dns_servers_of_the_lease() {
+        let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: dhcp4}, {type: ipv6_slaac}]}, {type: nameserver, address: 192.0.2.53}]";
+        let files = super::network_files(
+            &machine_config::parse_cloud_init_network_config(seed.as_bytes()).unwrap(),
+        );
+        assert_eq!(files[0].content.expose().matches("UseDNS=yes").count(), 3);
+        assert!(files[1].content.expose().contains("DNS=192.0.2.53"));
+    }
 
     #[test]
     fn cloud_init_seed_with_static_ipv4_and_slaac_disables_dhcpv4() {

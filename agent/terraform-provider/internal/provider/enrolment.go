@@ -59,7 +59,7 @@ func (*enrolmentResource) Schema(_ context.Context, _ resource.SchemaRequest, re
 			},
 			"network_config": schema.StringAttribute{
 				Optional:            true,
-				MarkdownDescription: "The text of a cloud-init `network-config`, version 1, for the seed. Requires `seed_path`. By default, the machine uses DHCP.",
+				MarkdownDescription: "The text of a cloud-init `network-config`, version 1 or 2, for the seed. Requires `seed_path`. By default, the machine uses DHCP.",
 			},
 			"id": schema.StringAttribute{
 				Computed:            true,

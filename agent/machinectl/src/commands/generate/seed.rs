@@ -5,8 +5,7 @@ mod iso;
 
 use std::path::{Path, PathBuf};
 
-use machine_config::{ClusterSecrets, Interface, InterfaceSelector, NetworkSettings};
-use serde_json::{Value, json};
+use machine_config::{ClusterSecrets, NetworkSettings, SeedNetwork, network_config_v1};
 use zeroize::Zeroizing;
 
 use crate::args::{ClusterFileArgs, GenSeedArgs, OutputFormat};
@@ -26,7 +25,7 @@ pub(super) fn run(args: &GenSeedArgs) -> Result<(), Failure> {
     let (network_config, left_out) = match (&args.network_config, &network) {
         (Some(path), _) => (Some(read_network_config(path)?), 0),
         (None, Some(network)) => {
-            let (value, left_out) = network_config(network);
+            let (value, left_out) = network_config_v1(network);
             let text = value.map(|value| output::to_json_or_yaml(&value, OutputFormat::Yaml));
             (text.transpose()?.map(String::into_bytes), left_out)
         }
@@ -85,64 +84,16 @@ fn read_secrets_and_network(
 /// Reads a `network-config` file, and validates it with the parser that the machine uses.
 fn read_network_config(path: &Path) -> Result<Vec<u8>, Failure> {
     let bytes = files::read_up_to_config_limit(path)?;
-    machine_config::parse_cloud_init_network_config(&bytes).map_err(|problems| {
+    let warnings = SeedNetwork::validate(&bytes).map_err(|problems| {
         Failure::refused(format!(
             "{} is not a valid network-config: {problems}",
             path.display()
         ))
     })?;
+    for warning in warnings {
+        crate::tell!("warning: {}:{warning}", path.display());
+    }
     Ok(bytes)
-}
-
-/// Converts the settings to cloud-init's `network-config`, version 1. Also returns the number of
-/// interfaces that the format cannot describe.
-fn network_config(network: &NetworkSettings) -> (Option<Value>, usize) {
-    let nics = network.interfaces.iter().enumerate();
-    let mut entries: Vec<_> = nics
-        .filter_map(|(index, nic)| physical_nic(index, nic))
-        .collect();
-    let left_out = network.interfaces.len() - entries.len();
-    if entries.is_empty() {
-        return (None, left_out);
-    }
-    let (servers, domains) = (&network.nameservers, &network.search_domains);
-    entries.push(json!({ "type": "nameserver", "address": servers, "search": domains }));
-    (Some(json!({ "version": 1, "config": entries })), left_out)
-}
-
-fn physical_nic(index: usize, interface: &Interface) -> Option<Value> {
-    let mut entry = match &interface.selector {
-        _ if interface.virtual_link.is_some() => return None,
-        InterfaceSelector::HardwareAddress(mac) => {
-            json!({ "type": "physical", "name": format!("eth{index}"), "mac_address": mac })
-        }
-        InterfaceSelector::Name(name) if !name.contains(['*', '?']) => {
-            json!({ "type": "physical", "name": name })
-        }
-        InterfaceSelector::Name(_) | InterfaceSelector::Driver(_) => return None,
-    };
-    let addresses = interface.addresses.iter();
-    let mut subnets: Vec<_> = addresses
-        .map(|net| json!({ "type": "static", "address": net.to_string() }))
-        .collect();
-    for (kind, is_on) in [
-        ("dhcp4", interface.dhcp_ipv4),
-        ("dhcp6", interface.dhcp_ipv6),
-    ] {
-        subnets.extend((interface.dhcp && is_on).then(|| json!({ "type": kind })));
-    }
-    let routes = interface.routes.iter().filter(|route| route.table.is_none()).map(|route| {
-        let mut fields = json!({ "destination": route.to.to_string(), "gateway": route.via, "metric": route.metric });
-        fields.as_object_mut().into_iter().for_each(|all| all.retain(|_, value| !value.is_null()));
-        fields
-    });
-    // The routes go last, where all addresses are known.
-    subnets.last_mut()?["routes"] = routes.collect();
-    entry["subnets"] = subnets.into();
-    if let Some(mtu) = interface.mtu {
-        entry["mtu"] = mtu.into();
-    }
-    Some(entry)
 }
 
 #[cfg(test)]
@@ -163,20 +114,25 @@ mod tests {
         let network = settings(
             "{nameservers: [192.0.2.53], searchDomains: [a.example], interfaces: [\
              {hardwareAddress: '52:54:00:12:34:56', mtu: 1400, addresses: [192.0.2.21/24, '2001:db8::21/64'], \
-              routes: [{to: 0.0.0.0/0, via: 192.0.2.1, metric: 5}]}, {name: eth1, dhcp: true}]}",
+              routes: [{to: 0.0.0.0/0, via: 192.0.2.1, metric: 5}]}, {name: eth1, dhcp: true, dhcpOptions: {routeMetric: 200}}]}",
         );
-        let (Some(value), 0) = network_config(&network) else {
+        let (Some(value), 0) = network_config_v1(&network) else {
             panic!("both NICs are physical");
         };
         let text = output::to_json_or_yaml(&value, OutputFormat::Yaml).unwrap();
         let read = machine_config::parse_cloud_init_network_config(text.as_bytes()).unwrap();
-        assert_eq!(read, network, "{text}");
+        let expected = NetworkSettings {
+            keeps_dhcp_dns: true,
+            ..network
+        };
+        assert_eq!(read, expected, "{text}");
+        SeedNetwork::validate(text.as_bytes()).unwrap();
     }
 
     #[test]
     fn interfaces_that_a_seed_cannot_select_are_counted() {
         let network = settings("{interfaces: [{name: 'en*', dhcp: true}]}");
-        assert_eq!(network_config(&network), (None, 1));
-        assert_eq!(network_config(&settings("{}")), (None, 0));
+        assert_eq!(network_config_v1(&network), (None, 1));
+        assert_eq!(network_config_v1(&settings("{}")), (None, 0));
     }
 }

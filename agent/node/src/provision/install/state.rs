@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use machine_config::{NetworkSettings, parse_cloud_init_network_config};
+use machine_config::{NetworkSettings, SeedNetwork};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ impl PreInstallFiles {
     /// Returns the seed's network, which is empty if the machine had no seed.
     pub fn seed_network(&self) -> NetworkSettings {
         let text = self.seed_network.as_ref();
-        text.and_then(|text| parse_cloud_init_network_config(text.as_bytes()).ok())
+        text.map(|text| SeedNetwork::from_stored(text.as_bytes()).settings)
             .unwrap_or_default()
     }
 
