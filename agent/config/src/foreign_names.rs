@@ -70,7 +70,7 @@ const FIELD_HINTS: &[(&str, &str, &str)] = &[
     ("coreDNS", "cluster", "use cluster.dns to turn CoreDNS on or off"),
     ("inlineManifests", "cluster", "put the manifests' text in cluster.extraManifests"),
     ("discovery", "=cluster", "machines discover each other through cluster.controlPlaneEndpoint"),
-    ("externalCloudProvider", "cluster", "set cloud-provider: external in machine.kubelet.extraArgs"),
+    ("externalCloudProvider", "cluster", "set machine.cloudProvider: external"),
     ("featureGates", "=cluster", "set feature-gates in each component's extraArgs, and featureGates in machine.kubelet.extraConfig"),
     ("imageRepository", "=cluster", "set cluster.image to embedded or to a registry prefix"),
     ("secretboxEncryptionSecret", "cluster", "the encryption key for Kubernetes Secrets belongs in the ClusterSecrets document"),

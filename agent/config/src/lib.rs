@@ -85,8 +85,8 @@ pub use signing_keys::{
     KeyHistory, RotationScope, SecondTrustedKey, SigningKey, SigningKeyKind, SigningKeys,
 };
 pub use types::{
-    Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, ComponentImageSource, ComponentKind,
-    ComponentSettings, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,
+    Arg, Bond, BondMode, COMPONENT_FILES_DIR, Cidr, CloudProvider, ComponentImageSource,
+    ComponentKind, ComponentSettings, ContainerdSettings, DataVolume, DiskSelector, DiskSizeRange,
     EMBEDDED_CONTAINER_IMAGE_NAME, Endpoint, EtcdBackupSettings, EtcdRunAs, EthernetSettings,
     FirewallSettings, HardwareSettings, HashPolicy, HostVolume, Hostname, IngressRule, Interface,
     InterfaceSelector, KubeProxySettings, KubeletSettings, KubernetesVersion, LacpRate,

@@ -9,7 +9,7 @@ use super::hardware::{IscsiSection, SwapSection, WatchdogSection};
 use super::install::{DataVolumeSection, EncryptionSection, InstallSection};
 use super::network::NetworkSection;
 use super::syslog::SyslogSection;
-use crate::types::{Role, StorageSettings, TaintEffect};
+use crate::types::{CloudProvider, Role, StorageSettings, TaintEffect};
 
 /// Settings for this machine only.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -34,6 +34,10 @@ pub(crate) struct MachineSection {
     /// Selects the node IP from the machine's addresses.
     #[serde(default)]
     pub(crate) node_address: NodeAddressSection,
+    /// Set to `external` if the cluster runs a cloud controller manager. kubelet then registers the node with the provider ID from the
+    /// platform's metadata. A change does not affect a Node that is already registered. Machines of role `etcd` ignore this field.
+    #[serde(default)]
+    pub(crate) cloud_provider: CloudProvider,
     /// Settings for kubelet.
     #[serde(default)]
     pub(crate) kubelet: KubeletSection,

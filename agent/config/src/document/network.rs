@@ -160,6 +160,9 @@ pub(crate) struct FirewallSection {
     pub(crate) enabled: bool,
     /// Extra ports to open, for example for pods on the host network.
     pub(crate) ingress: Vec<IngressSection>,
+    /// Rejects pods' connections to TCP port 80 of the cloud's metadata service, even if `enabled` is `false`. Pods on the host network
+    /// are not affected. Some CSI drivers need the metadata service.
+    pub(crate) block_pod_metadata_access: bool,
 }
 
 impl Default for FirewallSection {
@@ -167,6 +170,7 @@ impl Default for FirewallSection {
         Self {
             enabled: true,
             ingress: Vec::new(),
+            block_pod_metadata_access: false,
         }
     }
 }

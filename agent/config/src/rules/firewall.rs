@@ -47,6 +47,7 @@ pub(super) fn validate(
     FirewallSettings {
         enabled: section.enabled,
         ingress,
+        block_pod_metadata_access: section.block_pod_metadata_access,
     }
 }
 

@@ -177,6 +177,7 @@ pub(crate) fn validate_machine_config(
         minor.or_else(|| parse_full_version(&cluster.kubernetes_version, &version_at, report));
     let kubelet = components::kubelet::validate(
         machine.kubelet,
+        machine.cloud_provider,
         &at.key("kubelet"),
         machine.role,
         version,

@@ -15,6 +15,8 @@ pub struct FirewallSettings {
     pub enabled: bool,
     /// Additional rules that allow incoming traffic.
     pub ingress: Vec<IngressRule>,
+    /// Whether pods are kept from reaching the cloud's metadata service.
+    pub block_pod_metadata_access: bool,
 }
 
 impl Default for FirewallSettings {
@@ -22,6 +24,7 @@ impl Default for FirewallSettings {
         Self {
             enabled: true,
             ingress: Vec::new(),
+            block_pod_metadata_access: false,
         }
     }
 }

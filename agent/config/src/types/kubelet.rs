@@ -24,6 +24,29 @@ pub struct KubeletSettings {
     pub taints: Vec<Taint>,
     /// The node's IP address. If `None`, the address is chosen by the subnet filter.
     pub node_ip: Option<IpAddr>,
+    /// The value of `machine.cloudProvider`.
+    pub cloud_provider: CloudProvider,
+}
+
+impl KubeletSettings {
+    /// Whether kubelet needs the platform's provider ID, because the config sets no ID itself.
+    #[must_use]
+    pub fn needs_provider_id(&self) -> bool {
+        self.cloud_provider == CloudProvider::External
+            && !self.extra_config.contains_key("providerID")
+            && !self.extra_args.iter().any(|arg| arg.name == "provider-id")
+    }
+}
+
+/// Whether a cloud controller manager initializes the node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum CloudProvider {
+    /// The node needs no cloud controller manager.
+    #[default]
+    None,
+    /// The node stays tainted until a cloud controller manager, which you install, initializes it.
+    External,
 }
 
 /// The node role label for workers. A kubelet is not allowed to set this label, so a control

@@ -40,7 +40,7 @@ pub use firewall::{FirewallSettings, IngressRule, Transport};
 pub use hardware::HardwareSettings;
 pub use hostname::Hostname;
 pub use image_versions::RunningComponentVersions;
-pub use kubelet::{KubeletSettings, Taint, TaintEffect, WORKER_ROLE_LABEL};
+pub use kubelet::{CloudProvider, KubeletSettings, Taint, TaintEffect, WORKER_ROLE_LABEL};
 pub use link::{Bond, BondMode, HashPolicy, LacpRate, VirtualLink};
 pub use network::is_link_local;
 pub use network::{Cidr, Interface, InterfaceSelector, NetworkSettings, Route, RoutingRule};

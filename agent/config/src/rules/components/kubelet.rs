@@ -15,10 +15,11 @@ use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::rules::labels;
-use crate::types::{KubeletSettings, KubernetesVersion, Role, Taint};
+use crate::types::{CloudProvider, KubeletSettings, KubernetesVersion, Role, Taint};
 
 pub(in crate::rules) fn validate(
     section: KubeletSection,
+    cloud_provider: CloudProvider,
     at: &DocumentPath,
     role: Role,
     version: Option<KubernetesVersion>,
@@ -84,6 +85,7 @@ pub(in crate::rules) fn validate(
         annotations: section.node_annotations,
         taints: validate_taints(section.taints, &at.key("taints"), report),
         node_ip,
+        cloud_provider,
     }
 }
 
