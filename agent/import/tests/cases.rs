@@ -451,7 +451,7 @@ fn talos_import_keeps_volumes_and_kubeprism_but_reports_time_and_disk_type_setti
             "diskSelector.type: the install disk cannot be selected",
             "diskSelector.busPath: the install disk cannot be selected",
             "machine.containerd.extraConfig",
-            "cloud-provider: external",
+            "machine.cloudProvider: external",
         ],
     );
 }

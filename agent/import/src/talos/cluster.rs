@@ -214,15 +214,14 @@ pub(super) fn skip_manifest_url(item: Option<InputValue>, state: &mut ImportStat
     state.skip_unless_default(item, &[], "machines do not download manifests", instead);
 }
 
-/// Reports `externalCloudProvider` as skipped. The equivalent is a `cloud-provider` argument on
-/// each component.
+/// Reports `externalCloudProvider` as skipped. The equivalent is `machine.cloudProvider`.
 fn skip_cloud_provider(section: &mut InputSection, state: &mut ImportState) {
     let enabled = section.take("enabled");
     state.skip_unless_default(
         enabled,
         &["false"],
-        "an external cloud provider must be configured on each component",
-        "add cloud-provider: external to extraArgs of machine.kubelet and cluster.controllerManager",
+        "an external cloud provider is a setting of each machine",
+        "set machine.cloudProvider: external",
     );
     for url in state.expect_list(section.take("manifests")) {
         skip_manifest_url(Some(url), state);
