@@ -93,6 +93,7 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
         peer_addresses: Vec::new(),
         nameservers: upstream_dns_servers(),
         seed_network: NetworkSettings::default(),
+        platform: Box::default(),
         extensions: ExtensionFacts::default(),
         memory: total_memory_kb(),
         kernel_arguments: cmdline::has_arguments_from_machine_config(),

@@ -1,6 +1,6 @@
 //! The host facts: properties of the machine that rendering needs in addition to the config.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use machine_config::NetworkSettings;
@@ -42,6 +42,9 @@ pub struct HostFacts {
     /// The network from the NoCloud seed that the machine had before its first config. Empty if it had none.
     #[serde(skip)]
     pub seed_network: NetworkSettings,
+    /// The values from the cloud's metadata.
+    #[serde(skip)]
+    pub platform: Box<PlatformFacts>,
     /// The extensions that are active, and those to activate.
     #[serde(skip)]
     pub extensions: ExtensionFacts,
@@ -57,6 +60,23 @@ pub struct HostFacts {
     /// Whether systemd-resolved is running. If so, `/etc/resolv.conf` points to its loopback stub
     /// resolver, which pods cannot reach.
     pub resolv_conf_stub: bool,
+}
+
+/// The validated values that a cloud platform supplies. A machine that was configured before its
+/// platform was detected has at most a provider ID and the metadata endpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PlatformFacts {
+    /// The platform's name, such as `aws`.
+    pub name: Option<String>,
+    pub provider_id: Option<String>,
+    pub zone: Option<String>,
+    pub region: Option<String>,
+    /// The instance's public address. With 1:1 NAT, no interface has this address.
+    pub public_address: Option<IpAddr>,
+    pub time_servers: Vec<String>,
+    /// The destinations that `blockPodMetadataAccess` blocks.
+    pub metadata_endpoints: Vec<SocketAddr>,
 }
 
 impl HostFacts {
@@ -75,6 +95,7 @@ impl HostFacts {
             peer_addresses: Vec::new(),
             nameservers: Vec::new(),
             seed_network: NetworkSettings::default(),
+            platform: Box::default(),
             extensions: ExtensionFacts::default(),
             memory: None,
             kernel_arguments: false,

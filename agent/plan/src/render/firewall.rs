@@ -74,6 +74,7 @@ pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile
         }
         text.push_str("}\n");
     }
+    super::platform::write_metadata_block(&mut text, config, &facts.platform);
     RenderedFile::world_readable(RULES_FILE, text)
 }
 

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::args::ArgsBuilder;
 use super::image_gc::default_maximum_image_age;
 use super::node_metadata::{kubelet_may_set_label, registration_taints};
+use super::platform::{add_cloud_provider_flags, labels_with_topology};
 use super::static_pods::{CIPHER_SUITES, FLEXVOLUME_DIR, is_dual_stack};
 use super::{PKI_DIR, STATIC_POD_DIR, egress, gates, join, to_yaml};
 use crate::facts::HostFacts;
@@ -182,8 +183,8 @@ fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
     // The node keeps its name even if DHCP or a missing /etc/hostname changes the host's name.
     args.add_default("hostname-override", config.hostname().as_str());
     args.add_default("node-ip", node_ips(config, facts));
-    let labels: Vec<String> = kubelet
-        .labels
+    add_cloud_provider_flags(&mut args, kubelet, &facts.platform);
+    let labels: Vec<String> = labels_with_topology(kubelet, &facts.platform)
         .iter()
         .filter(|(key, _)| kubelet_may_set_label(key))
         .map(|(key, value)| format!("{key}={value}"))

@@ -258,6 +258,7 @@ fn api_server_request(config: &MachineConfig, facts: &HostFacts) -> LeafCertific
         names.add_loopback();
     }
     names.ips.extend(config.virtual_ips());
+    names.ips.extend(facts.platform.public_address);
     names.add(&config.api_server().cert_sans);
     names.into_request("kube-apiserver", Vec::new(), TlsUsage::Server)
 }

@@ -32,6 +32,7 @@ mod network;
 mod node_metadata;
 mod objects;
 mod organizations;
+mod platform;
 mod pod;
 mod pod_cidrs;
 mod static_pods;
@@ -96,6 +97,7 @@ pub use objects::{
     parse_user_manifests, takeover_marker, token_secret_name, unwanted_addon_objects,
     user_editable_objects,
 };
+pub(crate) use platform::fallback_time_servers_file;
 pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};
 pub use pod_cidrs::{next_pod_cidrs, uses_default_leader_lease};
 pub use static_pods::{LEADER_ELECTED_COMPONENTS, render_static_pods};

@@ -44,6 +44,7 @@ pub(super) fn host_units_and_files(
         .with_cloud_init_fallback(&facts.seed_network);
     let mut files = render::host_files_with_network(config, &network, facts.memory);
     files.extend(render::kernel_cmdline_file(config, facts.kernel_arguments));
+    files.extend(render::fallback_time_servers_file(config, &facts.platform));
     let default_set = facts.extensions.default_set.iter();
     files.extend(
         default_set.map(|set| RenderedFile::world_readable(DEFAULT_SET_FILE, format!("{set}\n"))),
