@@ -85,6 +85,8 @@ pub enum ConditionKind {
     SeedNetworkIgnored,
     /// A pod writes to a host path that is lost at the next reboot.
     HostPathInMemory,
+    /// The config needs a value that no cloud platform has supplied.
+    CloudMetadataMissing,
     /// The machine has no file of an extension that its config names.
     ExtensionMissing,
     /// An extension is not merged, or one of its modules, units or checks has failed.
@@ -98,7 +100,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::DiskUnhealthy,
@@ -135,6 +137,7 @@ impl ConditionKind {
         Self::SeedHasSecrets,
         Self::SeedNetworkIgnored,
         Self::HostPathInMemory,
+        Self::CloudMetadataMissing,
         Self::ExtensionMissing,
         Self::ExtensionFailed,
         Self::ExtensionRefused,
@@ -181,6 +184,7 @@ impl ConditionKind {
             Self::SeedHasSecrets => "seed-has-secrets",
             Self::SeedNetworkIgnored => "seed-network-ignored",
             Self::HostPathInMemory => "host-path-in-memory",
+            Self::CloudMetadataMissing => "cloud-metadata-missing",
             Self::ExtensionMissing => "extension-missing",
             Self::ExtensionFailed => "extension-failed",
             Self::ExtensionRefused => "extension-refused",
@@ -286,6 +290,9 @@ impl ConditionKind {
             }
             Self::SeedNetworkIgnored => {
                 "set machine.network.interfaces, which replaces the seed's network-config; machinectl host network lists the NICs"
+            }
+            Self::CloudMetadataMissing => {
+                "see machinectl events for metadata errors; on an unsupported platform, set providerID in machine.kubelet.extraConfig"
             }
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
