@@ -12,6 +12,9 @@ use machine_plan::reconcile::observed::{NodeAddresses, ObservedNode, ObservedPee
 use machine_plan::render::{REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
 
+/// The annotation in which kubelet passes its `--node-ip` to a cloud controller manager.
+const PROVIDED_NODE_IP_ANNOTATION: &str = "alpha.kubernetes.io/provided-node-ip";
+
 /// A Kubernetes list response, such as a `NodeList`.
 #[derive(Debug, Deserialize)]
 pub struct ObjectList<T> {
@@ -187,7 +190,6 @@ impl NodeObject {
 
     /// Converts the Node to the planner's observation of another machine.
     pub fn to_observed_peer(&self) -> ObservedPeerNode {
-        let addresses = self.status.addresses.iter();
         let labels = &self.metadata.labels;
         let requested_role = self.metadata.annotations.get(WORKER_ROLE_ANNOTATION);
         let wants_taint = self
@@ -212,10 +214,7 @@ impl NodeObject {
                 })
                 .cloned(),
             requests_extension_taint: (wants_taint != has_taint).then_some(wants_taint),
-            addresses: addresses
-                .filter(|a| a.kind == "InternalIP")
-                .filter_map(|a| a.address.parse().ok())
-                .collect(),
+            addresses: self.node_ips(),
             pod_cidrs: self.pod_cidrs(),
             known_by: self.names_and_addresses(),
         }
@@ -247,6 +246,28 @@ impl NodeObject {
         }
     }
 
+    /// Returns the InternalIP addresses. If a cloud controller manager lists one of kubelet's node IPs
+    /// as an ExternalIP, that address replaces those of its IP family.
+    fn node_ips(&self) -> Vec<IpAddr> {
+        let of_kind = |kind: &str| -> Vec<IpAddr> {
+            let matching = self.status.addresses.iter().filter(|a| a.kind == kind);
+            matching.filter_map(|a| a.address.parse().ok()).collect()
+        };
+        let (mut ips, external) = (of_kind("InternalIP"), of_kind("ExternalIP"));
+        let provided = self.metadata.annotations.get(PROVIDED_NODE_IP_ANNOTATION);
+        let provided = provided.map_or("", String::as_str).splitn(2, ',');
+        for (position, text) in provided.enumerate() {
+            if let Ok(ip) = text.parse::<IpAddr>()
+                && external.contains(&ip)
+                && !ips.contains(&ip)
+            {
+                ips.retain(|other| other.is_ipv4() != ip.is_ipv4());
+                ips.insert(position.min(ips.len()), ip);
+            }
+        }
+        ips
+    }
+
     fn pod_cidrs(&self) -> Vec<IpNet> {
         let (all, single) = (&self.spec.pod_cidrs, &self.spec.pod_cidr);
         let all = if all.is_empty() {
@@ -255,5 +276,34 @@ impl NodeObject {
             all
         };
         all.iter().filter_map(|cidr| cidr.parse().ok()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn node_ip_that_kubelet_provided_counts_if_the_cloud_confirms_it() {
+        for (provided, expected) in [
+            ("203.0.113.7", "203.0.113.7"),
+            ("203.0.113.8", "10.0.0.2"),
+            ("", "10.0.0.2"),
+        ] {
+            let node = json!({
+                "metadata": { "annotations": { PROVIDED_NODE_IP_ANNOTATION: provided } },
+                "status": { "addresses": [
+                    { "type": "ExternalIP", "address": "203.0.113.7" },
+                    { "type": "InternalIP", "address": "10.0.0.2" },
+                ] },
+            });
+            let node: NodeObject = serde_json::from_value(node).unwrap();
+            assert_eq!(
+                node.to_observed_peer().addresses,
+                [expected.parse::<IpAddr>().unwrap()]
+            );
+        }
     }
 }
