@@ -29,6 +29,8 @@ mount -t tmpfs -o mode=700,size=4g none var/lib/machined/backups
 # Logs are for whoever reads about a failure: they outlive a wiped disk.
 mount --bind "$NODE/log" var/log
 ln -sfn ../run var/run
+# Unless the test names its mock, metadata requests would go to a closed port in the node's own network namespace.
+[ -e "$NODE/credentials/machined.metadata_url" ] || echo http://127.0.0.1:9 >"$NODE/credentials/machined.metadata_url"
 mount --bind -o ro "$NODE/credentials" run/credentials
 mkdir -p "$NODE/dmi" run/dmi
 mount --bind "$NODE/dmi" run/dmi

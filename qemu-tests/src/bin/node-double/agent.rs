@@ -18,6 +18,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 pub(crate) const AGENT_PROGRAM: &str = "/opt/machined";
 const LOG: &str = "/var/log/machined.log";
 const CREDENTIALS: &str = "/run/credentials";
+/// The node's own DMI strings, because the host may be a cloud VM.
+const DMI_DIR: &str = "/run/dmi";
 
 /// Returns `false` on a machine for kubeadm, which has no agent.
 pub(crate) fn is_installed() -> bool {
@@ -37,12 +39,11 @@ pub(crate) async fn supervise(units: Units) -> anyhow::Result<()> {
             .env("PATH", "/usr/sbin:/usr/bin")
             .env("INVOCATION_ID", invocation_id.trim().replace('-', ""))
             .env("DBUS_SYSTEM_BUS_ADDRESS", crate::bus::ADDRESS)
+            .env("CREDENTIALS_DIRECTORY", CREDENTIALS)
+            .env("MACHINED_DMI_DIR", DMI_DIR)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        if Path::new(CREDENTIALS).join("machined.enrolment").exists() {
-            command.env("CREDENTIALS_DIRECTORY", CREDENTIALS);
-        }
         let mut child = command.spawn().context("start the agent")?;
         clock::resume(child.id())?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
