@@ -7,6 +7,7 @@ use machine_node::etcd::backup;
 use machine_node::host::hardware_watchdog;
 use machine_node::kube::kubelet_state;
 use machine_node::network::ethernet;
+use machine_node::provision::platform::PlatformEnvironment;
 use machine_node::provision::reset::ResetStep;
 use machine_node::provision::{conversion, encrypted_boot, mirror_boot, reset};
 use machine_node::storage::disks::health::check_disk_health;
@@ -107,14 +108,14 @@ impl Command {
         })
     }
 
-    pub fn run(self) -> anyhow::Result<()> {
+    pub fn run(self, platform: &PlatformEnvironment) -> anyhow::Result<()> {
         // One thread is enough for work that mostly waits, and each further thread costs memory.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .context("cannot start the async runtime")?;
         match self {
-            Self::Daemon => runtime.block_on(daemon::run()),
+            Self::Daemon => runtime.block_on(daemon::run(platform)),
             Self::NoState => runtime.block_on(no_state::retry_mounts_then_start_agent()),
             Self::Readyz => runtime.block_on(readyz::monitor_api_server_readiness()),
             Self::KubeletState => kubelet_state::reset_stale_cpu_and_memory_state(),

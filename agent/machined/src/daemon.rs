@@ -18,6 +18,7 @@ use machine_node::ledger::Ledger;
 use machine_node::node::operations::OperationStore;
 use machine_node::paths;
 use machine_node::paths::{PER_BOOT_NOTES_DIR, SHUTDOWN_MARKER_FILE};
+use machine_node::provision::platform::{PlatformEnvironment, PlatformService};
 use machine_node::provision::reset::not_wiped;
 use machine_node::upgrade::rollout::ReleaseCache;
 use machine_node::upgrade::trial;
@@ -36,6 +37,7 @@ use crate::minors::MinorVersionTracker;
 use crate::network_console;
 use crate::network_trial;
 use crate::node_control::RealNodeControl;
+use crate::platform;
 use crate::reconcile::Reconciler;
 use crate::rollout::RolloutController;
 use crate::status::StatusBoard;
@@ -57,7 +59,7 @@ const DRIVER_LOAD_DELAY: Duration = Duration::from_secs(30);
 const NTP_SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the agent until it receives SIGTERM or SIGINT.
-pub async fn run() -> anyhow::Result<()> {
+pub async fn run(environment: &PlatformEnvironment) -> anyhow::Result<()> {
     let board = Arc::new(StatusBoard::with_condition_console_output(
         boot::write_to_consoles,
     ));
@@ -94,6 +96,7 @@ pub async fn run() -> anyhow::Result<()> {
         Arc::clone(&ledger),
         Arc::clone(&board),
     ));
+    let platform = platform::start(environment, Arc::clone(&ledger), Arc::clone(&board));
     let mut listener = None;
     if ledger.active_config().is_none() {
         report_damaged_ledger(&ledger, &board);
@@ -106,6 +109,7 @@ pub async fn run() -> anyhow::Result<()> {
             Arc::clone(&ledger),
             audit.clone(),
             Arc::clone(&board),
+            &platform,
             stop.clone(),
         ))
         .await?;
@@ -134,6 +138,7 @@ pub async fn run() -> anyhow::Result<()> {
         watchdog,
         clock_adjustment,
         listener,
+        platform,
     };
     Box::pin(run_configured(startup, stop)).await
 }
@@ -147,6 +152,7 @@ struct StartupState {
     clock_adjustment: Option<ClockAdjustment>,
     /// The API socket that maintenance mode opened, if the agent started in maintenance mode.
     listener: Option<Arc<TcpListener>>,
+    platform: Arc<PlatformService>,
 }
 
 /// Runs the reconciler, the machine API and the background watchers until `stop` is cancelled.
@@ -158,6 +164,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         watchdog,
         clock_adjustment,
         listener,
+        platform,
     } = startup;
     let entry = ledger
         .active_config()
@@ -240,6 +247,11 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         minors: MinorVersionTracker::default(),
         extensions,
     };
+    let provider_id = platform::wait_for_provider_id(platform, Arc::clone(&ledger), wake.clone());
+    let reconcile = Box::pin(async move {
+        provider_id.await;
+        Box::pin(reconciler.run()).await;
+    });
     notify_ready("configured");
     let serve = async {
         // The reconciler keeps running while the API port is unavailable.
@@ -258,7 +270,7 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
     // Only the API server returns on `stop`. Any task that returns earlier has failed.
     tokio::select! {
         served = serve => served?,
-        () = reconciler.run() => {}
+        () = reconcile => {}
         () = triggers::watch_kubelet_serving_csrs(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
         () = triggers::watch_nodes(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
         () = identity.run_renewal_loop(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}

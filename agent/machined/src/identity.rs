@@ -17,6 +17,7 @@ use machine_node::kube::kubelet_rotation;
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::network::interfaces;
 use machine_node::pki::{certs, signer};
+use machine_node::provision::platform;
 use machine_node::time::now_ms;
 use machine_node::upgrade::rollout::RolloutClient;
 use machine_pki::leaf::CertificateLifetime;
@@ -220,8 +221,10 @@ impl ApiCertificateRenewer {
 impl CertificateInputs {
     fn from_config(entry: &ConfigEntry) -> anyhow::Result<Self> {
         let secrets = secrets(entry)?;
+        let mut addresses = interfaces::host_addresses();
+        addresses.extend(platform::published_facts().public_address);
         Ok(Self {
-            request: machine_api_leaf_spec(&entry.bundle.config, &interfaces::host_addresses()),
+            request: machine_api_leaf_spec(&entry.bundle.config, &addresses),
             keys_digest: keys_in_use_digest(secrets, RotationScope::MachineApi),
             enrolled: secrets.machine_identity.clone(),
         })

@@ -21,19 +21,23 @@ mod network_console;
 mod network_trial;
 mod no_state;
 mod node_control;
+mod platform;
 mod readyz;
 mod reconcile;
 mod rollout;
 mod status;
 mod triggers;
 mod unfinished_rotation;
+mod vendor_addresses;
 mod wake;
 mod watch;
 mod watchdog;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use machine_node::boot;
+use machine_node::provision::platform::PlatformEnvironment;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -63,13 +67,27 @@ fn main() -> ExitCode {
         );
         return ExitCode::FAILURE;
     }
-    match command.run() {
+    match command.run(&platform_environment()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{e:#}");
             boot::write_to_consoles(&format!("machined: {e:#}"));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Returns the real locations of the DMI strings and the metadata. Tests on a host set
+/// `MACHINED_DMI_DIR`, which also withholds the vendors' addresses.
+fn platform_environment() -> PlatformEnvironment {
+    let test_dmi_dir = std::env::var_os("MACHINED_DMI_DIR").map(PathBuf::from);
+    PlatformEnvironment {
+        vendor_addresses: test_dmi_dir
+            .is_none()
+            .then_some(vendor_addresses::VENDOR_ADDRESSES),
+        dmi_dir: test_dmi_dir.unwrap_or_else(|| "/sys/class/dmi/id".into()),
+        credentials_dir: std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from),
+        config_drive: "/dev/machined/config-drive".into(),
     }
 }
 

@@ -14,6 +14,7 @@ use machine_config::installer_data::InstallerData;
 use machine_node::ledger::Ledger;
 use machine_node::network::interfaces;
 use machine_node::provision::install::{Installer, installer_image};
+use machine_node::provision::platform::PlatformService;
 use machine_node::provision::sources;
 use machine_node::{EventSink, boot};
 use machine_pki::Secret;
@@ -34,6 +35,7 @@ pub async fn run_until_machine_has_config(
     ledger: Arc<Ledger>,
     audit: AuditLog,
     board: Arc<StatusBoard>,
+    platform: &PlatformService,
     stop: CancellationToken,
 ) -> anyhow::Result<MaintenanceModeOutcome> {
     let dir = Path::new(installer_image::INSTALLER_IMAGE_DIR);
@@ -70,12 +72,13 @@ pub async fn run_until_machine_has_config(
         if matches!(anchor, EnrolmentAuthMethod::Credential(_)) {
             return serve(anchor, stop).await;
         }
-        // A seed may appear at any time, and its bundle then replaces the enrolment code.
+        // A seed or user data may appear at any time, and its bundle then replaces the enrolment code.
         let stop_code = stop.child_token();
         let mut with_code = serve(anchor, stop_code.clone());
         let anchor = tokio::select! {
             ended = &mut with_code => return ended,
             anchor = anchor_from_seed(&shown_code) => anchor,
+            anchor = Box::pin(anchor_from_user_data(platform, &shown_code)) => anchor,
         };
         stop_code.cancel();
         match with_code.await? {
@@ -103,6 +106,26 @@ async fn anchor_from_seed(shown_code: &DisplayedCode) -> EnrolmentAuthMethod {
         }
         tokio::time::sleep(sources::SOURCE_RETRY_DELAY).await;
     }
+}
+
+/// Waits for a valid enrolment bundle in the cloud's user data, and removes the code from the console.
+async fn anchor_from_user_data(
+    platform: &PlatformService,
+    shown_code: &DisplayedCode,
+) -> EnrolmentAuthMethod {
+    let accept = |bundle: &Secret| {
+        if sources::has_seed() {
+            return Err("the user data is ignored while a NoCloud seed is attached".to_owned());
+        }
+        bundle_anchor(bundle, "the enrolment bundle in the user data").map_err(|error| {
+            // Deeper causes come from parsers, which may quote the bundle.
+            let causes: Vec<_> = error.chain().take(2).map(ToString::to_string).collect();
+            causes.join(": ")
+        })
+    };
+    let anchor = platform.wait_for_bundle(accept).await;
+    *shown_code.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    anchor
 }
 
 /// The installer of a machine that has booted from an installer image, with the image's settings.

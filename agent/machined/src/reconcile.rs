@@ -13,6 +13,7 @@ use machine_node::etcd::backup;
 use machine_node::extensions::ExtensionStore;
 use machine_node::ledger::{ConfigEntry, Ledger};
 use machine_node::network::seed::seed_network_condition;
+use machine_node::provision::platform;
 use machine_node::storage::disks::health::disk_health_conditions;
 use machine_node::storage::{encryption, mirror, volumes};
 use machine_node::{Node, NodeError};
@@ -232,6 +233,12 @@ impl Reconciler {
         conditions.extend(unfinished_rotation_conditions(&self.ledger.key_rotation()));
         conditions.extend(encryption::encryption_conditions());
         conditions.extend(disk_health_conditions());
+        let peers = pass.observed.kube.peers.seen();
+        conditions.extend(platform::platform_conditions(
+            &entry.bundle.config,
+            &platform::published_facts(),
+            peers.is_some_and(|peers| !peers.is_empty()),
+        ));
         conditions.extend(Box::pin(seed_network_condition(&entry.bundle.config)).await);
         conditions.extend(backup::backup_conditions(&pass.observed.etcd.backups));
         self.watch

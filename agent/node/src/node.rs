@@ -26,7 +26,7 @@ use crate::kube::{endpoint, kubelet};
 use crate::ledger::{ConfigEntry, Ledger};
 use crate::network::tunnel::TunnelManager;
 use crate::pki::certs;
-use crate::provision::sources;
+use crate::provision::{platform, sources};
 use crate::upgrade::extension_boot;
 use crate::{etcd, facts, kube};
 
@@ -95,6 +95,7 @@ impl Node {
             control_planes: self.ledger.control_plane_addresses(),
             peer_addresses: self.ledger.peer_addresses(),
             seed_network: sources::seed_network::stored_seed_network(),
+            platform: Box::new(platform::published_facts()),
             extensions: extension_boot::observe_extensions(&self.ledger).facts(),
             ..facts::observe_host(&entry.bundle.config)
         }

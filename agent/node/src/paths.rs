@@ -28,6 +28,8 @@ pub const BACKUPS_DIR: &str = "/var/lib/machined/backups";
 pub const MIRROR_SCRUB_FILE: &str = "/var/lib/machined/scrub.json";
 /// The `network-config` of the NoCloud seed, as UTF-8.
 pub const SEED_NETWORK_CONFIG_FILE: &str = "/var/lib/machined/seed-network-config";
+/// The metadata of a cloud instance, without its user data.
+pub const PLATFORM_RECORD_FILE: &str = "/var/lib/machined/platform.json";
 
 /// The image's root keys for the signatures of releases and extensions.
 pub const RELEASE_ROOTS_FILE: &str = "/usr/share/machined/release-roots.pem";
@@ -41,6 +43,8 @@ pub const MIRROR_RUNTIME_DIR: &str = "/run/machined-mirror";
 pub const ENCRYPTION_RUNTIME_DIR: &str = "/run/machined-encryption";
 /// The mounts of this boot's extensions, and the report of their activation.
 pub const EXTENSIONS_RUNTIME_DIR: &str = "/run/machined-extensions";
+/// The values from the cloud platform that apply to this boot.
+pub const PLATFORM_FACTS_FILE: &str = "/run/machined/platform.json";
 /// This file exists while the machine prepares to shut down, and makes it give up the virtual IP.
 pub const SHUTDOWN_MARKER_FILE: &str = "/run/machined/leaving";
 

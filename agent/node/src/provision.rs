@@ -5,5 +5,6 @@ pub mod conversion;
 pub mod encrypted_boot;
 pub mod install;
 pub mod mirror_boot;
+pub mod platform;
 pub mod reset;
 pub mod sources;

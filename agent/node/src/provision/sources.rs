@@ -13,6 +13,7 @@ use machine_pki::Secret;
 
 use crate::provision::install::installer_image;
 use crate::storage::disks::SEED_DEVICE;
+pub(super) use seed::is_enrolment_bundle;
 
 /// The delay before a failed config source is tried again.
 pub const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -93,6 +94,11 @@ pub async fn wait_for_seed_bundle() -> Secret {
         };
         tokio::time::sleep(pause).await;
     }
+}
+
+/// Whether a NoCloud seed is attached.
+pub fn has_seed() -> bool {
+    Path::new(SEED_DEVICE).exists()
 }
 
 /// Reads a systemd credential of this unit. Returns its text and a description for messages, or

@@ -37,6 +37,9 @@ pub(super) async fn check_time_servers(config: &MachineConfig) -> Vec<HostCheck>
         servers.extend(from_dhcp.split_whitespace().map(str::to_owned));
     }
     if servers.is_empty() {
+        servers.extend(crate::provision::platform::published_facts().time_servers);
+    }
+    if servers.is_empty() {
         return vec![Subject::new("time", "").warning(
             "neither the config nor DHCP provides a time server, so the clock will drift",
             "set machine.network.timeServers",

@@ -25,6 +25,9 @@ pub struct PreInstallFiles {
     seed_network: Option<String>,
     /// The audit log, which records who sent the config.
     audit_log: Option<String>,
+    /// The cloud instance's metadata.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    platform: Option<String>,
 }
 
 impl PreInstallFiles {
@@ -40,6 +43,7 @@ impl PreInstallFiles {
         Self {
             seed_network: std::fs::read_to_string(paths::SEED_NETWORK_CONFIG_FILE).ok(),
             audit_log: std::fs::read_to_string(paths::AUDIT_LOG).ok(),
+            platform: std::fs::read_to_string(paths::PLATFORM_RECORD_FILE).ok(),
         }
     }
 }
@@ -109,6 +113,14 @@ pub fn write_initial_state(
             0o600,
         )
         .context("cannot copy the seed's network-config to the state partition")?;
+    }
+    if let Some(record) = &carried.platform {
+        durable::write_atomically(
+            &paths::path_under_state_mount(var, paths::PLATFORM_RECORD_FILE),
+            record.as_bytes(),
+            0o600,
+        )
+        .context("cannot copy the cloud metadata to the state partition")?;
     }
     let ledger = Ledger::open(
         &paths::path_under_state_mount(var, paths::LEDGER_DIR),
