@@ -129,7 +129,7 @@ macos: setup
 outdated image=(cache / "current-image"):
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade join learner load endpoint balancer agents terraform look rollout diagnostics secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade tunnel join learner load endpoint balancer agents terraform look rollout diagnostics secrets sizes.
 [group('more checks')]
 bench *parts: release
     .ci/results.py bench {{ quote(parts) }} image/bench.sh target/release/machined target/release/machinectl {{ parts }}
