@@ -106,10 +106,9 @@ fn convert_subnet(network: &Value) -> Result<Value, MetadataError> {
 }
 
 fn convert_route(route: &Value) -> Value {
-    // A route with an unspecified gateway leads to a subnet on the same link.
-    if matches!(text(&route["gateway"]), "0.0.0.0" | "::") {
-        select_keys(route, &["network", "netmask", "metric"])
-    } else {
-        select_keys(route, &["network", "netmask", "metric", "gateway"])
+    let mut converted = select_keys(route, &["network", "netmask", "gateway"]);
+    if let Some(metric) = route["metric"].as_u64() {
+        converted["metric"] = metric.into();
     }
+    converted
 }

@@ -67,7 +67,7 @@ fn console_message(findings: &[SeedFinding]) -> String {
 
 /// Stores even an invalid file, so that the configured machine reports it, unless the file would
 /// replace usable settings.
-fn store(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(in crate::provision) fn store(path: &Path, text: &str) -> anyhow::Result<()> {
     let stored = std::fs::read(path).unwrap_or_default();
     if let Err(problems) = SeedNetwork::parse(text.as_bytes())
         && !SeedNetwork::from_stored(&stored)
