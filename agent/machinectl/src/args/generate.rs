@@ -20,7 +20,7 @@ pub enum GenerateCommand {
     Config(Box<GenConfigArgs>),
     /// Generate an enrolment bundle, so that a machine can be enrolled without its console code.
     ///
-    /// Pass the bundle to the machine at boot, as the systemd credential machined.enrolment.
+    /// Pass the bundle to the machine at boot, as a cloud instance's user data or as the systemd credential machined.enrolment.
     Enrolment(GenEnrolmentArgs),
     /// Write a NoCloud seed ISO with a machine's enrolment bundle and network settings.
     ///
