@@ -56,6 +56,10 @@ pub fn mismatched_cluster_settings(
             both.map(|c| addon_name(c.network_addon()).to_owned()),
         ),
         (
+            "cluster.networkAddon.tunnel",
+            both.map(|c| c.pod_tunnel().as_str().to_owned()),
+        ),
+        (
             "cluster.proxy",
             both.map(|c| describe_proxy(c.kube_proxy())),
         ),

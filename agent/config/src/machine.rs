@@ -11,8 +11,8 @@ use crate::types::{
     Cidr, ComponentImageSource, ComponentSettings, ContainerdSettings, DataVolume, DiskSelector,
     DiskUnlock, Endpoint, EtcdBackupSettings, EtcdRunAs, HardwareSettings, Hostname,
     KubeProxySettings, KubeletSettings, KubernetesVersion, NetworkAddon, NetworkSettings,
-    OutgoingProxy, RevokedClient, Role, RunningComponentVersions, SubjectAltName, SyslogSettings,
-    Takeover, TangServer, VirtualIp,
+    OutgoingProxy, PodTunnel, RevokedClient, Role, RunningComponentVersions, SubjectAltName,
+    SyslogSettings, Takeover, TangServer, VirtualIp,
 };
 
 /// The validated desired state of one machine. Only [`crate::parse_and_validate`] creates it.
@@ -61,6 +61,8 @@ pub struct MachineConfig {
     pub(crate) etcd_members: Option<Vec<IpAddr>>,
     pub(crate) etcd_backup: Option<EtcdBackupSettings>,
     pub(crate) network_addon: NetworkAddon,
+    pub(crate) pod_tunnel: PodTunnel,
+    pub(crate) pod_mtu_limit: Option<u32>,
     pub(crate) dns: bool,
     pub(crate) proxy: KubeProxySettings,
     pub(crate) extra_manifests: Vec<String>,
@@ -406,6 +408,24 @@ impl MachineConfig {
     #[must_use]
     pub fn network_addon(&self) -> &NetworkAddon {
         &self.network_addon
+    }
+
+    /// The tunnel of the cluster's built-in pod network.
+    #[must_use]
+    pub fn pod_tunnel(&self) -> PodTunnel {
+        self.pod_tunnel
+    }
+
+    /// Whether this machine has a tunnel device. A dedicated etcd machine has no pod network.
+    #[must_use]
+    pub fn uses_pod_tunnel(&self) -> bool {
+        self.role.is_kubernetes_node() && self.pod_tunnel == PodTunnel::WireGuard
+    }
+
+    /// The configured upper limit for the MTU of the built-in pod network.
+    #[must_use]
+    pub fn pod_mtu_limit(&self) -> Option<u32> {
+        self.pod_mtu_limit
     }
 
     /// Whether the agent installs CoreDNS.

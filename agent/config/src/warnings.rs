@@ -137,9 +137,10 @@ fn nodes_in_several_subnets(config: &MachineConfig) -> Option<String> {
         let in_family = nets.filter(|net| net.prefix_len() > 0 && net.addr().is_ipv4() == v4);
         in_family.count() > 1
     });
-    (routes && several).then(|| {
+    (routes && several && !config.uses_pod_tunnel()).then(|| {
         "machine.nodeAddress.subnets has several subnets of one IP family: the built-in pod \
-         network needs all nodes on the same layer 2 network, or pods cannot reach each other"
+         network needs all nodes on the same layer 2 network, or pods cannot reach each other. \
+         If there is a router between the nodes, set cluster.networkAddon.tunnel to wireguard"
             .to_owned()
     })
 }

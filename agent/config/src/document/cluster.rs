@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{ArgSection, EtcdBackupSection, TakeoverSection};
-use crate::types::{EtcdRunAs, KubernetesVersion, PathType, ProxyMode};
+use crate::types::{EtcdRunAs, KubernetesVersion, PathType, PodTunnel, ProxyMode};
 
 /// Settings that all machines of the cluster share.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -270,6 +270,11 @@ pub(crate) struct NetworkAddonSection {
     /// The type of pod network.
     #[serde(rename = "type")]
     pub(crate) kind: NetworkAddonKind,
+    /// For type `bridge`: the tunnel for pod traffic between nodes. A running cluster can switch it on and off.
+    pub(crate) tunnel: PodTunnel,
+    /// For type `bridge`: an upper limit for the MTU of new pods and of the tunnel, from 576 (1280 with IPv6 pods) to 65535. Without a
+    /// limit, pods get the MTU of the node's interface, less 80 bytes with a tunnel.
+    pub(crate) mtu: Option<u32>,
     /// For type `manifests`: YAML text, one or more documents each.
     pub(crate) manifests: Vec<String>,
 }

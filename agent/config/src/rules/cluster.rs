@@ -7,7 +7,8 @@ use ipnet::IpNet;
 
 use super::components::{control_plane, proxy};
 use super::{
-    backup, duration, etcd, manifests, revoked_clients, runtime, subnets, takeover, virtual_ip,
+    backup, duration, etcd, manifests, pod_network, revoked_clients, runtime, subnets, takeover,
+    virtual_ip,
 };
 use crate::document::{ClusterSection, NetworkAddonKind};
 use crate::path::DocumentPath;
@@ -15,8 +16,8 @@ use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::types::{
     Arg, ComponentImageSource, ComponentSettings, Endpoint, EtcdBackupSettings, EtcdRunAs,
-    KubeProxySettings, KubernetesVersion, NetworkAddon, RevokedClient, Takeover, VirtualIp,
-    check_dns_label,
+    KubeProxySettings, KubernetesVersion, NetworkAddon, PodTunnel, RevokedClient, Takeover,
+    VirtualIp, check_dns_label,
 };
 
 /// The validated `cluster` section. Invalid values are `None` or omitted.
@@ -42,6 +43,8 @@ pub(super) struct ValidatedCluster {
     pub(super) etcd_members: Option<Vec<IpAddr>>,
     pub(super) etcd_backup: Option<EtcdBackupSettings>,
     pub(super) network_addon: NetworkAddon,
+    pub(super) pod_tunnel: PodTunnel,
+    pub(super) pod_mtu_limit: Option<u32>,
     pub(super) dns: bool,
     pub(super) proxy: KubeProxySettings,
     pub(super) extra_manifests: Vec<String>,
@@ -130,6 +133,13 @@ pub(super) fn validate(
     let dns =
         dns.unwrap_or_else(|| !own_manifests.any(|text| manifests::defines_dns_service(text)));
     let proxy = proxy::validate_kube_proxy(section.proxy, &at.key("proxy"), version, report);
+    pod_network::validate(
+        &section.network_addon,
+        &pod_subnets,
+        &at.key("networkAddon"),
+        report,
+    );
+    let (pod_tunnel, pod_mtu_limit) = (section.network_addon.tunnel, section.network_addon.mtu);
     let network_addon =
         validate_network_addon(section.network_addon, &at.key("networkAddon"), report);
     if network_addon.needs_per_node_pod_cidrs() {
@@ -163,6 +173,8 @@ pub(super) fn validate(
         etcd_members,
         etcd_backup,
         network_addon,
+        pod_tunnel,
+        pod_mtu_limit,
         dns,
         proxy,
         extra_manifests: section.extra_manifests,

@@ -21,6 +21,7 @@ mod labels;
 mod links;
 mod manifests;
 mod network;
+mod pod_network;
 mod revoked_clients;
 mod runtime;
 mod secrets;
@@ -263,6 +264,8 @@ pub(crate) fn validate_machine_config(
         etcd_members: cluster.etcd_members,
         etcd_backup: cluster.etcd_backup,
         network_addon: cluster.network_addon,
+        pod_tunnel: cluster.pod_tunnel,
+        pod_mtu_limit: cluster.pod_mtu_limit,
         dns: cluster.dns,
         proxy: cluster.proxy,
         extra_manifests: cluster.extra_manifests,

@@ -118,7 +118,7 @@ impl NetworkAddon {
     }
 
     /// Whether the agent maintains routes to the pods of other nodes. This requires all nodes to be
-    /// on the same layer 2 network.
+    /// on the same layer 2 network, unless they use a tunnel.
     #[must_use]
     pub const fn agent_routes_between_nodes(&self) -> bool {
         match self {

@@ -15,6 +15,7 @@ mod image_versions;
 mod kubelet;
 mod link;
 mod network;
+mod pod_tunnel;
 mod proxy;
 mod revoked_client;
 mod role;
@@ -44,6 +45,7 @@ pub use kubelet::{CloudProvider, KubeletSettings, Taint, TaintEffect, WORKER_ROL
 pub use link::{Bond, BondMode, HashPolicy, LacpRate, VirtualLink};
 pub use network::is_link_local;
 pub use network::{Cidr, Interface, InterfaceSelector, NetworkSettings, Route, RoutingRule};
+pub use pod_tunnel::PodTunnel;
 pub use proxy::{KubeProxySettings, ProxyMode};
 pub use revoked_client::RevokedClient;
 pub use role::Role;

@@ -419,6 +419,17 @@ pub const ROWS: &[Row] = &[
         ],
     },
     Row {
+        settings: &["cluster.networkAddon.tunnel", "cluster.networkAddon.mtu"],
+        component: "the kernel",
+        immediately: "the condition `stage-failed` is reported. Without a WireGuard device, the node publishes no key and keeps its direct routes",
+        after_boot: "without a WireGuard device, the node stays NotReady, so that no pod traffic leaves unencrypted",
+        when_removed: "reverted immediately; running pods keep their MTU until they are recreated",
+        tests: &[(
+            "agent/plan/src/reconcile/stages/tests/pod_tunnel.rs",
+            "pods_do_not_start_before_the_tunnel_device_exists",
+        )],
+    },
+    Row {
         settings: &["cluster.proxy"],
         component: "kube-proxy",
         immediately: "a config with values of the wrong type or unknown feature gates is rejected. Any other \
