@@ -10,6 +10,7 @@ pub mod config_change;
 pub mod desired;
 pub mod extra_settings;
 pub mod observed;
+pub mod pod_network;
 pub mod serving;
 pub mod stage;
 pub mod stages;

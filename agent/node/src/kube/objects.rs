@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use machine_config::{WORKER_ROLE_LABEL, is_label_value};
 use machine_plan::extensions::MISSING_EXTENSION_TAINT;
 use machine_plan::health::probe::Probe;
+use machine_plan::network::tunnel::{PublishedTunnelKey, TUNNEL_KEY_ANNOTATION};
 use machine_plan::reconcile::observed::{NodeAddresses, ObservedNode, ObservedPeerNode};
 use machine_plan::render::{REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
@@ -192,6 +193,7 @@ impl NodeObject {
     pub fn to_observed_peer(&self) -> ObservedPeerNode {
         let labels = &self.metadata.labels;
         let requested_role = self.metadata.annotations.get(WORKER_ROLE_ANNOTATION);
+        let tunnel_key = self.metadata.annotations.get(TUNNEL_KEY_ANNOTATION);
         let wants_taint = self
             .metadata
             .annotations
@@ -214,6 +216,8 @@ impl NodeObject {
                 })
                 .cloned(),
             requests_extension_taint: (wants_taint != has_taint).then_some(wants_taint),
+            registered: self.metadata.creation_time(),
+            tunnel_key: PublishedTunnelKey::from_annotation(tunnel_key.map(String::as_str)),
             addresses: self.node_ips(),
             pod_cidrs: self.pod_cidrs(),
             known_by: self.names_and_addresses(),

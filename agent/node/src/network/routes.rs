@@ -6,8 +6,9 @@ use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::PodRoute;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
 };
 use rtnetlink::{Error, Handle, RouteMessageBuilder, new_connection};
 
@@ -31,21 +32,38 @@ pub(crate) enum NetlinkError {
 /// Returns the agent's IPv4 and IPv6 routes in the main table.
 pub async fn observe_pod_routes() -> Probe<Vec<PodRoute>> {
     match list_routes().await {
-        Ok(routes) => Probe::Seen(routes),
+        Ok(table) => Probe::Seen(table.pod_routes),
         Err(why) => Probe::Unreadable(why.to_string()),
     }
 }
 
-async fn list_routes() -> Result<Vec<PodRoute>, NetlinkError> {
+/// The parts of the kernel's routing tables that the pod network depends on.
+#[derive(Default)]
+pub(crate) struct RoutingTable {
+    pub(crate) pod_routes: Vec<PodRoute>,
+    /// The destinations of other routes that have no gateway.
+    pub(crate) on_link_subnets: Vec<IpNet>,
+}
+
+/// Reads the agent's routes and the on-link subnets from one dump per IP family.
+pub(crate) async fn observe_routing_table() -> Probe<RoutingTable> {
+    match list_routes().await {
+        Ok(table) => Probe::Seen(table),
+        Err(why) => Probe::Unreadable(why.to_string()),
+    }
+}
+
+async fn list_routes() -> Result<RoutingTable, NetlinkError> {
     let handle = connect_netlink()?;
-    let mut found = Vec::new();
+    let mut found = RoutingTable::default();
     for message in [
         RouteMessageBuilder::<Ipv4Addr>::new().build(),
         RouteMessageBuilder::<Ipv6Addr>::new().build(),
     ] {
         let mut routes = handle.route().get(message).execute();
         while let Some(message) = routes.try_next().await? {
-            found.extend(parse_agent_route(&message));
+            found.pod_routes.extend(parse_agent_route(&message));
+            found.on_link_subnets.extend(parse_on_link_subnet(&message));
         }
     }
     Ok(found)
@@ -103,6 +121,31 @@ fn route_message(route: &PodRoute) -> Result<RouteMessage, NetlinkError> {
         .and_then(|builder| builder.gateway(route.via))
         .map_err(|e| NetlinkError::InvalidRoute(e.into()))?;
     Ok(builder.build())
+}
+
+fn parse_on_link_subnet(message: &RouteMessage) -> Option<IpNet> {
+    let header = &message.header;
+    if header.protocol == AGENT_PROTOCOL
+        || !matches!(header.kind, RouteType::Unicast | RouteType::Local)
+    {
+        return None;
+    }
+    // A default route has no destination attribute.
+    let mut destination = match header.address_family {
+        AddressFamily::Inet6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+        _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+    };
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(ip)) => destination = IpAddr::V4(*ip),
+            RouteAttribute::Destination(RouteAddress::Inet6(ip)) => destination = IpAddr::V6(*ip),
+            RouteAttribute::Gateway(_) | RouteAttribute::Via(_) | RouteAttribute::MultiPath(_) => {
+                return None;
+            }
+            _ => {}
+        }
+    }
+    IpNet::new(destination, header.destination_prefix_length).ok()
 }
 
 fn parse_agent_route(message: &RouteMessage) -> Option<PodRoute> {

@@ -56,6 +56,15 @@ fn is_link_local_or_loopback(address: IpAddr) -> bool {
     }
 }
 
+/// Whether another machine could have `address` as its node IP.
+pub(crate) fn is_routable_unicast(address: &IpAddr) -> bool {
+    let is_special = match address {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
+    };
+    !(is_special || address.is_unspecified() || address.is_loopback() || address.is_multicast())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,11 +1,12 @@
 //! The WireGuard tunnel of the built-in pod network: its device, peers and public keys.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use ipnet::IpNet;
+use ipnet::{IpAdd, IpNet};
+use machine_config::MachineConfig;
 use serde::{Serialize, Serializer};
 
 /// The name of the WireGuard device. Interfaces named `cni*` never supply a node IP.
@@ -22,8 +23,30 @@ pub const KEEPALIVE_SECONDS: u16 = 25;
 /// pod range, and that route has the metric 0 for IPv4 and 256 for IPv6.
 pub const TUNNEL_ROUTE_METRIC: u32 = 2048;
 
-/// WireGuard rejects a session's keys this long after the handshake.
-const SESSION_LIFETIME_SECONDS: i64 = 180;
+/// A session lasts 180 s. An idle peer may need a keepalive and one retry to start the next session.
+const MAX_HANDSHAKE_AGE_SECONDS: i64 = 210;
+
+/// The Node annotation with the node's public key. Two nodes use the tunnel if both have it.
+pub const TUNNEL_KEY_ANNOTATION: &str = "machined/wireguard-public-key";
+
+/// The bytes that the tunnel adds to a packet: 40 for IPv6, 8 for UDP and 32 for WireGuard.
+const TUNNEL_OVERHEAD: u32 = 80;
+
+/// The MTU that is assumed for an interface whose MTU is unknown.
+const ETHERNET_MTU: u32 = 1500;
+
+/// Returns the MTU of new pods and of the tunnel device, given the MTU of the node IP's interface.
+#[must_use]
+pub fn pod_mtu(config: &MachineConfig, link_mtu: Option<u32>) -> u32 {
+    let mut mtu = link_mtu.unwrap_or(ETHERNET_MTU);
+    if config.uses_pod_tunnel() {
+        // The kernel disables IPv6 below 1280, so fragmenting the outer packets is the lesser harm.
+        let has_ipv6 = config.pod_subnets().iter().any(|net| net.addr().is_ipv6());
+        let minimum = if has_ipv6 { 1280 } else { 576 };
+        mtu = mtu.saturating_sub(TUNNEL_OVERHEAD).max(minimum);
+    }
+    config.pod_mtu_limit().map_or(mtu, |limit| limit.min(mtu))
+}
 
 /// A WireGuard public key. It is displayed and serialized in base64, as `wg` prints it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +90,30 @@ pub struct TunnelDevice {
     pub routes: Vec<IpNet>,
 }
 
+impl TunnelDevice {
+    /// Returns the device of a node that has `pod_cidrs` out of the cluster's `pod_ranges`.
+    ///
+    /// Peers accept only sources in the node's pod subnets, so the host needs such an address to
+    /// reach their pods. The device shares the bridge's gateway address, which no pod can get. The
+    /// subnet's own address would not do, because it is an anycast address in IPv6.
+    #[must_use]
+    pub fn new(mtu: u32, pod_cidrs: &[IpNet], pod_ranges: &[IpNet]) -> Self {
+        let gateway = |subnet: &IpNet| match subnet.network() {
+            IpAddr::V4(ip) => IpAddr::V4(IpAdd::saturating_add(ip, 1_u32)),
+            IpAddr::V6(ip) => IpAddr::V6(IpAdd::saturating_add(ip, 1_u128)),
+        };
+        let mut addresses: Vec<IpNet> = pod_cidrs.iter().map(gateway).map(IpNet::from).collect();
+        let mut routes: Vec<IpNet> = pod_ranges.iter().map(IpNet::trunc).collect();
+        addresses.sort_unstable();
+        routes.sort_unstable();
+        Self {
+            mtu,
+            addresses,
+            routes,
+        }
+    }
+}
+
 /// The desired settings of one WireGuard peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TunnelPeer {
@@ -87,6 +134,15 @@ pub struct ObservedTunnel {
     pub peers: Arc<[ObservedTunnelPeer]>,
 }
 
+impl ObservedTunnel {
+    /// Returns the peer with this key.
+    #[must_use]
+    pub fn peer(&self, key: &TunnelPublicKey) -> Option<&ObservedTunnelPeer> {
+        let found = self.peers.binary_search_by(|peer| peer.public_key.cmp(key));
+        self.peers.get(found.ok()?)
+    }
+}
+
 /// A WireGuard peer as the kernel reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ObservedTunnelPeer {
@@ -100,11 +156,11 @@ pub struct ObservedTunnelPeer {
 }
 
 impl ObservedTunnelPeer {
-    /// Whether the session from the last handshake is still valid at `now`, in Unix seconds.
+    /// Whether the last handshake is recent enough for a working peer at `now`, in Unix seconds.
     #[must_use]
     pub fn has_recent_handshake(&self, now: i64) -> bool {
         self.last_handshake
-            .is_some_and(|time| now.saturating_sub(time) <= SESSION_LIFETIME_SECONDS)
+            .is_some_and(|time| now.saturating_sub(time) <= MAX_HANDSHAKE_AGE_SECONDS)
     }
 }
 

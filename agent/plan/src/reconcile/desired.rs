@@ -160,7 +160,7 @@ pub struct DesiredState {
     pub keys_digest: String,
     /// The node IPs that this machine's kubelet is configured with.
     #[serde(skip)]
-    node_ips: Vec<IpAddr>,
+    pub(crate) node_ips: Vec<IpAddr>,
     /// The MTU of the interface that has the node IP.
     #[serde(skip)]
     mtu: Option<u32>,

@@ -43,6 +43,18 @@ impl Verdict {
         }
     }
 
+    /// Appends an independent action, which runs even if the rest of the stage is blocked.
+    pub(crate) fn followed_by(self, action: Option<Action>) -> Self {
+        match (self, action) {
+            (verdict, None) => verdict,
+            (Self::Act { mut actions }, Some(action)) => {
+                actions.push(action);
+                Self::Act { actions }
+            }
+            (_, Some(action)) => Self::from_actions(vec![action]),
+        }
+    }
+
     /// Returns a `Blocked` verdict that is expected to clear without an operator's action.
     pub fn waiting(reason: impl Into<String>) -> Self {
         Self::Blocked {

@@ -17,8 +17,7 @@ pub(super) const CNI_CONFIG_DIR: &str = "/etc/cni/net.d";
 /// The MTU that pods get if the CNI config sets none.
 const DEFAULT_MTU: u32 = 1500;
 
-/// Renders the CNI config for this node's pod CIDRs, one per IP family. Pods get the MTU of the
-/// node's link, because larger packets would be dropped on a tunnel or VLAN with a smaller MTU.
+/// Renders the CNI config for this node's pod CIDRs, one per IP family. `mtu` is the MTU of new pods.
 ///
 /// Address allocations are stored in `/run`. No pod survives a power cut, so a list on disk would
 /// leak one address for each pod that was running.
@@ -68,6 +67,12 @@ pub fn cni_config(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>)
         format!("{CNI_CONFIG_DIR}/10-bridge.conflist"),
         pretty_json(&network),
     )
+}
+
+/// Returns the pod MTU in the text of a CNI config, if the first plugin sets an MTU.
+pub(crate) fn mtu_in_cni_config(text: &Secret) -> Option<u32> {
+    let network: Value = serde_json::from_str(text.expose()).ok()?;
+    u32::try_from(network.pointer("/plugins/0/mtu")?.as_u64()?).ok()
 }
 
 /// The built-in network's CNI config, including the plugins that add-ons such as Istio have

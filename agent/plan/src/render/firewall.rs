@@ -1,6 +1,8 @@
 //! Renders the host firewall and the masquerading rules for pod traffic. All rules are in one
 //! nftables table, and no other table is touched.
 
+mod tunnel;
+
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::net::IpAddr;
@@ -13,6 +15,7 @@ use super::args::last_value;
 use super::keepalived::{UNFORWARDED_TTL, vrrp_peers};
 use super::{API_SERVER_PORT, join};
 use crate::facts::HostFacts;
+use crate::network::tunnel::{TUNNEL_DEVICE, TUNNEL_PORT};
 use crate::render::files::RenderedFile;
 
 const RULES_FILE: &str = "/etc/nftables.d/machined.nft";
@@ -52,7 +55,7 @@ pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile
         if filters_input {
             write_subnet_set(&mut text, TrafficSource::Nodes, &nodes);
         }
-        if filters_input && node {
+        if (filters_input && node) || config.uses_pod_tunnel() {
             write_peer_sets(&mut text, &facts.peer_addresses);
         }
         if node {
@@ -70,7 +73,10 @@ pub fn firewall_rules(config: &MachineConfig, facts: &HostFacts) -> RenderedFile
             text = chain.write_input_chain(config, facts.node_ip, &vrrp_peers(config, facts));
         }
         if masquerades_pods {
-            write_masquerade_chain(&mut text, config.pod_subnets());
+            write_masquerade_chain(&mut text, config);
+        }
+        if config.uses_pod_tunnel() {
+            tunnel::write_tunnel_chains(&mut text, config);
         }
         text.push_str("}\n");
     }
@@ -215,7 +221,11 @@ fn write_releasing_vip_set(text: &mut String, v4: bool) {
 /// Writes the rules that masquerade traffic from pods to non-pod addresses, because outside hosts
 /// have no route back to pods. Pod-to-pod traffic keeps its source address, and traffic that stays
 /// on the bridge is not routed at all.
-fn write_masquerade_chain(text: &mut String, pods: &[IpNet]) {
+///
+/// Tunnel peers accept only pod addresses, so other sources that enter the tunnel are masqueraded
+/// too, such as a socket that is bound to the node IP.
+fn write_masquerade_chain(text: &mut String, config: &MachineConfig) {
+    let pods = config.pod_subnets();
     text.push_str("    chain postrouting {\n        type nat hook postrouting priority srcnat; policy accept;\n");
     for v4 in [true, false] {
         if subnets_of_family(pods, v4).is_some() {
@@ -224,6 +234,12 @@ fn write_masquerade_chain(text: &mut String, pods: &[IpNet]) {
                 text,
                 "        {ip} saddr @{set} {ip} daddr != @{set} oifname != \"cni0\" masquerade"
             );
+            if config.uses_pod_tunnel() {
+                let _infallible = writeln!(
+                    text,
+                    "        {ip} saddr != @{set} oifname \"{TUNNEL_DEVICE}\" masquerade"
+                );
+            }
         }
     }
     text.push_str("    }\n");
@@ -315,6 +331,10 @@ impl InputChainWriter<'_> {
         self.comment("Other Nodes: tunnels, and Services with a backend on the host network.");
         self.rule("ip saddr @peers4 accept");
         self.rule("ip6 saddr @peers6 accept");
+        if config.uses_pod_tunnel() {
+            self.comment("WireGuard authenticates its peers, which may send from any address.");
+            self.rule(format!("udp dport {TUNNEL_PORT} accept"));
+        }
         self.comment("kubelet, and kube-proxy's health check.");
         let [kubelet, kube_proxy] = KUBELET_PORTS;
         self.accept_from(

@@ -45,7 +45,7 @@ use std::fmt::Display;
 
 pub use ca::{BOOTSTRAP_KUBECONFIG_PATH, ca_files};
 pub use cni::cni_config;
-pub(crate) use cni::with_chained_plugins;
+pub(crate) use cni::{mtu_in_cni_config, with_chained_plugins};
 pub use component_files::render_component_files;
 pub use containerd::MANAGED_HOSTS_TOML_HEADER;
 pub(crate) use containerd::REGISTRY_HOSTS_DIR;

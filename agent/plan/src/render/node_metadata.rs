@@ -10,6 +10,7 @@ use machine_config::{
 
 use super::gates;
 use crate::extensions::{EXTENSION_LABEL_PREFIX, ExtensionFacts, MISSING_EXTENSION_TAINT};
+use crate::network::tunnel::TUNNEL_KEY_ANNOTATION;
 
 /// The labels, annotations and taints that a Node object should have. The agent maintains all of
 /// them, because kubelet sets its share only at first registration and may not set role labels at
@@ -151,13 +152,19 @@ pub fn desired_node_metadata(config: &MachineConfig, extensions: &ExtensionFacts
     {
         annotations.insert(WORKER_ROLE_ANNOTATION.to_owned(), value);
     }
+    // The `node` stage supplies the tunnel key. Listing the annotation as managed makes even an agent
+    // without tunnel support remove a stale key after an OS rollback.
+    annotations.remove(TUNNEL_KEY_ANNOTATION);
+    let tunnel_key = config
+        .uses_pod_tunnel()
+        .then(|| TUNNEL_KEY_ANNOTATION.to_owned());
     let managed = ConfigManagedKeys {
         labels: managed_labels
             .keys()
             .filter(|key| labels.contains_key(*key))
             .cloned()
             .collect(),
-        annotations: annotations.keys().cloned().collect(),
+        annotations: annotations.keys().cloned().chain(tunnel_key).collect(),
         // A worker registers with its taints and is not allowed to change them later, so they are
         // not tracked.
         taints: if config.role().is_control_plane() {

@@ -91,3 +91,38 @@ fn rejected_route_is_reported_and_does_not_block_other_routes() {
         assert_eq!(observed_routes().await, [near]);
     });
 }
+
+#[test]
+fn on_link_subnets_predict_which_next_hops_the_kernel_accepts() {
+    let [node, router] = std::array::from_fn(|_| crate::testing::space::NetNamespace::new());
+    node.connect_veth(
+        "lan",
+        ["192.0.2.2/32", "fd09::2/64"],
+        &router,
+        ["192.0.2.1/24", "fd09::1/64"],
+    );
+    node.ip("route add default via 192.0.2.1 dev lan onlink");
+    node.ip("route add 198.51.100.0/24 dev lan");
+    node.ip("-6 route add default via fd09::1");
+    node.block_on(async || {
+        let subnets = list_routes().await.unwrap().on_link_subnets;
+        for (wanted, is_on_link) in [
+            (route("10.244.1.0/24", "192.0.2.3"), false),
+            (route("10.244.2.0/24", "198.51.100.3"), true),
+            (route("fd44:0:0:1::/64", "fd08::3"), false),
+            (route("fd44:0:0:2::/64", "fd09::3"), true),
+        ] {
+            let via = wanted.via;
+            assert_eq!(
+                subnets.iter().any(|net| net.contains(&via)),
+                is_on_link,
+                "{via}"
+            );
+            assert_eq!(
+                update_pod_routes(&[wanted], &[]).await.is_ok(),
+                is_on_link,
+                "{via}"
+            );
+        }
+    });
+}

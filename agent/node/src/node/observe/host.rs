@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use machine_plan::health::probe::Probe;
 use machine_plan::network::tunnel::ObservedTunnel;
 use machine_plan::reconcile::desired::{BRIDGE_CNI_CONFIG_FILE, MANAGED_PATH_PATTERNS};
-use machine_plan::reconcile::observed::{ObservedHost, ObservedUnit, PodRoute};
+use machine_plan::reconcile::observed::{ObservedHost, ObservedUnit};
 
 use super::ObserveContext;
 use crate::network::routes;
@@ -19,14 +19,14 @@ use crate::{boot, facts, files};
 /// The results of querying systemd and the kernel.
 pub(super) struct HostProbeResults {
     units: BTreeMap<String, Probe<ObservedUnit>>,
-    routes: Probe<Vec<PodRoute>>,
+    routes: Probe<routes::RoutingTable>,
     tunnel: Probe<ObservedTunnel>,
 }
 
 pub(super) async fn query_units_and_routes(context: &ObserveContext<'_>) -> HostProbeResults {
     let (units, routes, tunnel) = futures_util::join!(
         query_units(context),
-        with_probe_timeout(routes::observe_pod_routes()),
+        with_probe_timeout(routes::observe_routing_table()),
         Box::pin(context.node.tunnel.observe())
     );
     HostProbeResults {
@@ -74,6 +74,11 @@ impl HostProbeResults {
             let observed = files::probe_digest_and_mode(&path);
             (path, observed)
         };
+        let (routes, on_link_subnets) = match self.routes {
+            Probe::Seen(table) => (Probe::Seen(table.pod_routes), Some(table.on_link_subnets)),
+            Probe::Absent => (Probe::Absent, None),
+            Probe::Unreadable(why) => (Probe::Unreadable(why), None),
+        };
         ObservedHost {
             hostname: facts::hostname(),
             boot: boot::boot_id(),
@@ -93,7 +98,8 @@ impl HostProbeResults {
                 &context.node.leaves,
             ),
             units: self.units,
-            routes: self.routes,
+            routes,
+            on_link_subnets,
             tunnel: self.tunnel,
             file_systems: disk_space::observe_disk_space(),
             on_trial: trial::trial_in_progress(),

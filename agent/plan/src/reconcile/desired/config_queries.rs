@@ -6,6 +6,7 @@ use machine_config::{Endpoint, IpNet};
 use serde_json::Value;
 
 use super::DesiredState;
+use crate::network::tunnel::{TunnelDevice, pod_mtu};
 use crate::render;
 use crate::render::files::RenderedFile;
 
@@ -35,14 +36,30 @@ impl DesiredState {
     /// Returns the built-in network's CNI config for this node's pod CIDRs, or `None` if the
     /// machine does not use the built-in network.
     pub fn built_in_cni_config_if_enabled(&self, pod_cidrs: &[IpNet]) -> Option<RenderedFile> {
-        let uses_built_in =
-            self.role.is_kubernetes_node() && self.config.network_addon().is_built_in();
-        uses_built_in.then(|| self.bridge_cni_config(pod_cidrs))
+        self.uses_built_in_network()
+            .then(|| self.bridge_cni_config(pod_cidrs))
+    }
+
+    /// Whether this machine is a node of the built-in pod network.
+    pub fn uses_built_in_network(&self) -> bool {
+        self.role.is_kubernetes_node() && self.config.network_addon().is_built_in()
+    }
+
+    /// Returns the WireGuard device for this node's pod CIDRs, or `None` if the machine has no tunnel.
+    pub fn tunnel_device(&self, pod_cidrs: &[IpNet]) -> Option<TunnelDevice> {
+        let mtu = pod_mtu(&self.config, self.mtu);
+        self.config
+            .uses_pod_tunnel()
+            .then(|| TunnelDevice::new(mtu, pod_cidrs, self.pod_subnets()))
     }
 
     /// Renders the built-in network's CNI config, whether or not that network is enabled.
     pub fn bridge_cni_config(&self, pod_cidrs: &[IpNet]) -> RenderedFile {
-        render::cni_config(&self.config, pod_cidrs, self.mtu)
+        render::cni_config(
+            &self.config,
+            pod_cidrs,
+            Some(pod_mtu(&self.config, self.mtu)),
+        )
     }
 
     /// Whether the config enables kube-proxy to route Service addresses.

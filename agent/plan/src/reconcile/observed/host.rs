@@ -40,6 +40,10 @@ pub struct ObservedHost {
     pub units: BTreeMap<String, Probe<ObservedUnit>>,
     /// The kernel routes that the agent has created.
     pub routes: Probe<Vec<PodRoute>>,
+    /// The subnets that the kernel reaches without a gateway, if known. Only their addresses can be
+    /// next hops.
+    #[serde(skip)]
+    pub on_link_subnets: Option<Vec<IpNet>>,
     /// The pod network's WireGuard device. Observed even if the config has no tunnel, so that a
     /// leftover device is removed.
     #[serde(skip)]

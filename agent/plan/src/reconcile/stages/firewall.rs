@@ -4,13 +4,20 @@
 use std::net::IpAddr;
 
 use super::context::StageContext;
-use super::units;
+use super::{tunnel, units};
+use crate::network::address::is_routable_unicast;
 use crate::reconcile::action::Action;
 use crate::reconcile::verdict::Verdict;
 
+/// Loads the firewall rules, and creates the tunnel device. The rules recognise forged pod addresses
+/// by the device's routes, so the device must not wait for kubelet or the API server.
+pub(super) fn plan_firewall_and_tunnel_device(ctx: &StageContext<'_>) -> Verdict {
+    plan_firewall_reload(ctx).followed_by(tunnel::create_missing_device(ctx))
+}
+
 /// Reloads the firewall when its rules change. The rules are replaced atomically, so the machine is
 /// never unprotected and no connection is dropped.
-pub(super) fn plan_firewall_reload(ctx: &StageContext<'_>) -> Verdict {
+fn plan_firewall_reload(ctx: &StageContext<'_>) -> Verdict {
     let reload = units::reload_on_change(ctx, &ctx.desired.firewall);
     let changed = peer_addresses(ctx).filter(|current| *current != ctx.desired.peer_addresses);
     let Some(addresses) = changed else {
@@ -29,7 +36,7 @@ pub(super) fn plan_firewall_reload(ctx: &StageContext<'_>) -> Verdict {
 /// per IP family.
 fn peer_addresses(ctx: &StageContext<'_>) -> Option<Vec<IpAddr>> {
     let mut addresses = Vec::new();
-    if !ctx.desired.is_firewall_enabled() {
+    if !ctx.desired.is_firewall_enabled() && !ctx.desired.config.uses_pod_tunnel() {
         return Some(addresses);
     }
     for peer in ctx.observed.kube.peers.seen()?.iter() {
@@ -40,14 +47,6 @@ fn peer_addresses(ctx: &StageContext<'_>) -> Option<Vec<IpAddr>> {
     addresses.sort_unstable();
     addresses.dedup();
     Some(addresses)
-}
-
-fn is_routable_unicast(address: &IpAddr) -> bool {
-    let is_special = match address {
-        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
-    };
-    !(is_special || address.is_unspecified() || address.is_loopback() || address.is_multicast())
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod static_pods;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 mod units;
 mod versions;
 
@@ -59,7 +60,7 @@ const STAGE_TABLE: [(Stage, &[Stage], StagePlanner); 22] = [
     (
         Stage::Firewall,
         &[Stage::Host],
-        firewall::plan_firewall_reload,
+        firewall::plan_firewall_and_tunnel_device,
     ),
     (
         Stage::Certs,

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::bootstrap_subnets;
 use super::context::{StageContext, plan_changed_file_writes};
+use super::{bootstrap_subnets, tunnel};
 use crate::extensions::MISSING_EXTENSION_TAINT;
 use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
@@ -33,7 +33,8 @@ pub(super) fn plan_node_metadata(ctx: &StageContext<'_>) -> Verdict {
     let desired = ctx.desired;
     let name = desired.hostname.clone();
     let mut actions = Vec::new();
-    let change = node_metadata_change(desired, node);
+    let mut change = node_metadata_change(desired, node);
+    tunnel::update_key_annotation(ctx, node, &mut change);
     if change != NodePatch::default() {
         let name = name.clone();
         actions.push(Action::MarkNode { name, change });
@@ -142,6 +143,11 @@ pub(super) fn plan_builtin_pod_network(ctx: &StageContext<'_>) -> Verdict {
         Ok(node) => node,
         Err(verdict) => return verdict,
     };
+    if tunnel::must_delay_first_pod(ctx) {
+        return Verdict::waiting(
+            "the pod network waits for its WireGuard interface, which the firewall stage creates",
+        );
+    }
     let assignments = bootstrap_subnets::pod_subnets_to_assign(ctx, node);
     let own = assignments
         .first()
@@ -176,7 +182,10 @@ fn remove_builtin_network(ctx: &StageContext<'_>) -> Vec<Action> {
     let Some(node) = ctx.observed.kube.node.seen() else {
         return Vec::new();
     };
-    let own = ctx.desired.bridge_cni_config(&node.pod_cidrs);
+    // The file's MTU may come from settings that the config no longer has.
+    let current = ctx.observed.host.pod_network.as_ref();
+    let mtu = current.and_then(render::mtu_in_cni_config);
+    let own = render::cni_config(&ctx.desired.config, &node.pod_cidrs, mtu);
     if write_network(ctx.observed, &own).is_empty() {
         return vec![Action::RemoveFile { path: own.path }];
     }

@@ -1,24 +1,17 @@
-//! The `routes` stage. It maintains the built-in network's routes to other nodes' pods, and removes
-//! the rules that a disabled kube-proxy left behind.
-
-use std::collections::BTreeSet;
+//! The `routes` stage. It maintains the built-in network's routes and tunnel peers, and removes the
+//! rules that a disabled kube-proxy left behind.
 
 use super::context::StageContext;
+use super::tunnel;
 use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::KUBE_PROXY_CLEANUP_UNIT;
 use crate::reconcile::observed::{KubeProxyRemnants, PodRoute};
+use crate::reconcile::pod_network::pod_network_paths;
 use crate::reconcile::verdict::Verdict;
 
 pub(super) fn plan_pod_routes_and_proxy_cleanup(ctx: &StageContext<'_>) -> Verdict {
-    match (plan_pod_routes(ctx), clean_up_proxy_rules(ctx)) {
-        (Verdict::Act { mut actions }, cleanup) => {
-            actions.extend(cleanup);
-            Verdict::from_actions(actions)
-        }
-        (_, Some(cleanup)) => Verdict::from_actions(vec![cleanup]),
-        (verdict, None) => verdict,
-    }
+    plan_pod_paths(ctx).followed_by(clean_up_proxy_rules(ctx))
 }
 
 /// Removes the rules of a kube-proxy that was disabled, which deleting its pod does not do. The
@@ -33,60 +26,56 @@ fn clean_up_proxy_rules(ctx: &StageContext<'_>) -> Option<Action> {
     })
 }
 
-fn plan_pod_routes(ctx: &StageContext<'_>) -> Verdict {
-    let observed = ctx.observed;
-    let (Probe::Seen(current), Probe::Seen(wanted)) = (&observed.host.routes, desired_routes(ctx))
-    else {
-        return match (&observed.host.routes, &observed.kube.peers) {
-            (Probe::Unreadable(why), _) => {
-                Verdict::waiting(format!("cannot read the kernel's routing table: {why}"))
-            }
-            (_, Probe::Unreadable(why)) => Verdict::waiting(format!(
-                "cannot update the routes to other nodes' pods: cannot list the cluster's nodes: {why}"
-            )),
-            _ => Verdict::Settled,
-        };
-    };
-    let current: BTreeSet<PodRoute> = current.iter().cloned().collect();
-    let add: Vec<_> = wanted.difference(&current).cloned().collect();
-    let remove: Vec<_> = current
-        .difference(&wanted)
-        // A route with a new next hop is replaced rather than removed, so the destination is always
-        // reachable.
-        .filter(|old| !wanted.iter().any(|new| new.to == old.to))
-        .cloned()
-        .collect();
-    if add.is_empty() && remove.is_empty() {
-        return Verdict::Settled;
+fn plan_pod_paths(ctx: &StageContext<'_>) -> Verdict {
+    if tunnel::is_withdrawing_key(ctx) {
+        return Verdict::waiting(
+            "the WireGuard tunnel stays up until its key is removed from this machine's Node",
+        );
     }
-    Verdict::from_actions(vec![Action::SetRoutes { add, remove }])
+    let mut verdict = wait_for_unreadable_input(ctx).followed_by(tunnel::update_device(ctx));
+    if let Some(current) = ctx.observed.host.routes.seen()
+        && let Some(paths) = pod_network_paths(ctx.desired, ctx.observed, ctx.now)
+    {
+        // A peer must exist before its direct route is deleted.
+        verdict = verdict
+            .followed_by(tunnel::update_peers(ctx, &paths))
+            .followed_by(update_direct_routes(current, &paths.direct_routes));
+    }
+    verdict.followed_by(tunnel::remove_unused_device(ctx))
 }
 
-// Returns the desired routes to other nodes' pod subnets. If the node list cannot be read, the
-// result is unreadable too, so that no route is removed.
-fn desired_routes(ctx: &StageContext<'_>) -> Probe<BTreeSet<PodRoute>> {
-    if ctx.desired.built_in_cni_config_if_enabled(&[]).is_none() {
-        return Probe::Seen(BTreeSet::new());
-    }
-    let peers = match &ctx.observed.kube.peers {
-        Probe::Seen(peers) => peers,
-        Probe::Absent => return Probe::Absent,
-        Probe::Unreadable(why) => return Probe::Unreadable(why.clone()),
-    };
-    let mut routes = BTreeSet::new();
-    for peer in peers.iter().filter(|p| p.name != ctx.desired.hostname) {
-        for to in &peer.pod_cidrs {
-            // A node can register with any subnet. Accept only subnets in the pod range, so that it
-            // cannot attract other traffic.
-            let in_pod_range = ctx.desired.pod_subnets().iter().any(|all| all.contains(to));
-            let same = |ip: &&std::net::IpAddr| ip.is_ipv4() == to.addr().is_ipv4();
-            if let Some(via) = peer.addresses.iter().find(same).filter(|_| in_pod_range) {
-                routes.insert(PodRoute {
-                    to: to.trunc(),
-                    via: *via,
-                });
-            }
+fn wait_for_unreadable_input(ctx: &StageContext<'_>) -> Verdict {
+    let (host, kube) = (&ctx.observed.host, &ctx.observed.kube);
+    match (&host.routes, &kube.peers, &host.tunnel) {
+        (Probe::Unreadable(why), _, _) => {
+            Verdict::waiting(format!("cannot read the kernel's routing table: {why}"))
         }
+        (_, Probe::Unreadable(why), _) if ctx.desired.uses_built_in_network() => {
+            Verdict::waiting(format!(
+                "cannot update the routes to other nodes' pods: cannot list the cluster's nodes: {why}"
+            ))
+        }
+        (_, _, Probe::Unreadable(why)) if ctx.desired.config.uses_pod_tunnel() => {
+            Verdict::waiting(format!("cannot read the WireGuard interface: {why}"))
+        }
+        _ => Verdict::Settled,
     }
-    Probe::Seen(routes)
+}
+
+/// Returns the action that turns `current` into the sorted routes `wanted`, if they differ.
+fn update_direct_routes(current: &[PodRoute], wanted: &[PodRoute]) -> Option<Action> {
+    let mut remove = current.to_vec();
+    remove.sort_unstable();
+    if remove == wanted {
+        return None;
+    }
+    let missing = wanted
+        .iter()
+        .filter(|route| remove.binary_search(route).is_err());
+    let add: Vec<_> = missing.cloned().collect();
+    // A route with a new next hop is replaced rather than removed, so the destination is always
+    // reachable.
+    remove.retain(|old| wanted.binary_search_by_key(&old.to, |new| new.to).is_err());
+    let has_changes = !add.is_empty() || !remove.is_empty();
+    has_changes.then_some(Action::SetRoutes { add, remove })
 }

@@ -73,6 +73,9 @@ fn csr_actions(ctx: &StageContext<'_>, peers: &[ObservedPeerNode]) -> Vec<Action
     let Probe::Seen(requests) = &observed.kube.serving else {
         return Vec::new();
     };
+    if requests.is_empty() {
+        return Vec::new();
+    }
     // This machine's own Node is unreadable, and it may be the requester.
     if matches!(observed.kube.node, Probe::Unreadable(_)) {
         return Vec::new();
