@@ -5,6 +5,7 @@ mod crashes;
 mod detect;
 mod devices;
 mod kernel;
+mod pod_network;
 mod quote;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use machine_node::time::now_ms;
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::desired::DesiredState;
 use machine_plan::reconcile::observed::ObservedState;
+use machine_plan::reconcile::pod_network::pod_network_paths;
 
 use crate::clock::{self, ClockAdjustment, ConfigAcceptanceTimes};
 use crate::status::{ReconcilePass, StageStatus, StatusBoard};
@@ -32,6 +34,7 @@ use kernel::{
     MODULES_LOAD_UNIT, RejectedKernelSetting, SYSCTL_UNIT, UnitResultAndLog,
     rejected_sysctls_and_modules,
 };
+use pod_network::PodNetworkMonitor;
 use quote::crash_excerpt;
 
 /// A crash-looping unit has recovered once it stays up for this long. systemd restarts a unit after
@@ -57,6 +60,7 @@ pub struct ConditionMonitor {
     etcd_down_since: Option<Instant>,
     endpoint_unreachable: bool,
     host_paths: InMemoryHostPathDetector,
+    pod_network: PodNetworkMonitor,
 }
 
 impl ConditionMonitor {
@@ -74,6 +78,7 @@ impl ConditionMonitor {
             etcd_down_since: None,
             endpoint_unreachable: false,
             host_paths: InMemoryHostPathDetector::default(),
+            pod_network: PodNetworkMonitor::default(),
         }
     }
 
@@ -111,6 +116,11 @@ impl ConditionMonitor {
         let mut found = detect_conditions(&inputs);
         found.extend(other_conditions);
         found.extend(self.host_paths.in_memory_path_conditions());
+        if let Some(paths) = pod_network_paths(desired, observed, now_ms() / 1000) {
+            self.pod_network
+                .record_problems(&paths.problems, self.started.elapsed());
+        }
+        found.extend_from_slice(self.pod_network.conditions());
         board.set_conditions(ConditionSource::Reconciler, found);
     }
 
@@ -121,8 +131,10 @@ impl ConditionMonitor {
             let left = ETCD_DOWN_GRACE_PERIOD.saturating_sub(since.elapsed());
             left + Duration::from_millis(100)
         });
-        let recheck = (self.endpoint_unreachable || !conditions.is_empty())
-            .then_some(CONDITION_RECHECK_INTERVAL);
+        let recheck = (self.endpoint_unreachable
+            || self.pod_network.has_problems()
+            || !conditions.is_empty())
+        .then_some(CONDITION_RECHECK_INTERVAL);
         etcd_deadline.into_iter().chain(recheck).min()
     }
 

@@ -93,6 +93,14 @@ pub enum ConditionKind {
     ExtensionFailed,
     /// A changed set of extensions failed, and is not tried again.
     ExtensionRefused,
+    /// The built-in pod network cannot reach other nodes without a tunnel.
+    PodNetworkUnroutable,
+    /// A Node has another Node's pod subnet or tunnel key, or an invalid tunnel key.
+    PodNetworkConflict,
+    /// This node uses the tunnel, but exchanges pod traffic with other nodes in clear text.
+    TunnelPeerUnencrypted,
+    /// Other nodes have tunnel keys, but no WireGuard session with this node.
+    TunnelNoHandshake,
     /// An action of a reconcile stage failed and will be retried.
     StageFailed,
 }
@@ -100,7 +108,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 45] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::DiskUnhealthy,
@@ -141,6 +149,10 @@ impl ConditionKind {
         Self::ExtensionMissing,
         Self::ExtensionFailed,
         Self::ExtensionRefused,
+        Self::PodNetworkUnroutable,
+        Self::PodNetworkConflict,
+        Self::TunnelPeerUnencrypted,
+        Self::TunnelNoHandshake,
         Self::StageFailed,
     ];
 
@@ -188,6 +200,10 @@ impl ConditionKind {
             Self::ExtensionMissing => "extension-missing",
             Self::ExtensionFailed => "extension-failed",
             Self::ExtensionRefused => "extension-refused",
+            Self::PodNetworkUnroutable => "pod-network-unroutable",
+            Self::PodNetworkConflict => "pod-network-conflict",
+            Self::TunnelPeerUnencrypted => "tunnel-peer-unencrypted",
+            Self::TunnelNoHandshake => "tunnel-no-handshake",
             Self::StageFailed => "stage-failed",
         }
     }
@@ -305,6 +321,18 @@ impl ConditionKind {
             }
             Self::ExtensionRefused => {
                 "see machinectl logs machined-extensions --boot=-1; send a corrected build, or change machine.extensions"
+            }
+            Self::PodNetworkUnroutable => {
+                "set cluster.networkAddon.tunnel to wireguard on every machine, and allow UDP port 51820 between the nodes"
+            }
+            Self::PodNetworkConflict => {
+                "if one of the Nodes no longer has a machine, remove it with kubectl delete node; otherwise run machinectl reset on the newer machine, and join it again"
+            }
+            Self::TunnelPeerUnencrypted => {
+                "set cluster.networkAddon.tunnel to the same value on every machine; if it is the same, check both machines with machinectl status"
+            }
+            Self::TunnelNoHandshake => {
+                "check that the other nodes are running, and that UDP port 51820 is open between the node IPs; see machinectl host network"
             }
             Self::StageFailed => {
                 "the failed reconcile action is retried automatically; see machinectl events"

@@ -10,6 +10,7 @@ use machine_node::ledger::WriteFailure;
 use machine_plan::etcd::health::NOSPACE_ALARM;
 use machine_plan::etcd::recovery::format_secret_names;
 use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::desired::FIREWALL_UNIT;
 use machine_plan::reconcile::observed::{ObservedState, SlowWalSyncStats};
 use machine_plan::reconcile::stage::Stage;
 use machine_plan::render::find_manifest_config_key;
@@ -145,7 +146,7 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
         .iter()
         .filter(|s| s.verdict == StageVerdict::Failed)
     {
-        let own = if stage.name == Stage::Firewall.as_str() {
+        let own = if stage.name == Stage::Firewall.as_str() && !is_only_tunnel_missing(inputs) {
             ConditionKind::FirewallNotLoaded
         } else {
             ConditionKind::StageFailed
@@ -162,6 +163,15 @@ pub fn detect_conditions(inputs: &ConditionInputs<'_>) -> Vec<Condition> {
         );
     }
     conditions
+}
+
+/// Whether the `firewall` stage has loaded rules, but has not created the tunnel device.
+fn is_only_tunnel_missing(inputs: &ConditionInputs<'_>) -> bool {
+    let host = &inputs.observed.host;
+    let firewall = host.units.get(FIREWALL_UNIT).and_then(|unit| unit.seen());
+    inputs.config.uses_pod_tunnel()
+        && host.tunnel.seen().is_none()
+        && firewall.is_some_and(|unit| unit.active_state == "active")
 }
 
 /// Adds conditions for a nearly full database and for slow disk writes of the local etcd member.
