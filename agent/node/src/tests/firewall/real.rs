@@ -1,5 +1,7 @@
 //! Tests that load the rendered firewall rules into nftables and check which connections succeed.
 
+mod tunnel;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Write};

@@ -3,6 +3,7 @@
 
 mod key_rotation;
 mod minors;
+mod pod_tunnel;
 mod removed_settings;
 mod role;
 
@@ -204,6 +205,9 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
             routes.retain(|have| !remove.contains(have) && !add.iter().any(|a| a.to == have.to));
             routes.extend(add.iter().cloned());
         }
+        Action::SetTunnel { device } => pod_tunnel::set_device(observed, device),
+        Action::SetTunnelPeers { set, remove } => pod_tunnel::set_peers(observed, set, remove),
+        Action::RemoveTunnel => observed.host.tunnel = Probe::Absent,
         Action::JoinEtcd { .. }
         | Action::PromoteMember { .. }
         | Action::RemoveMember { .. }

@@ -34,6 +34,7 @@ const DOCUMENTS: &[&str] = &[
     include_str!("../../../../../config/tests/documents/accepted/seldom-1.36.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/storage.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/takeover.yaml"),
+    include_str!("../../../../../config/tests/documents/accepted/tunnel.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/two-virtual-ips.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/the-rest.yaml"),
 ];

@@ -1,0 +1,107 @@
+//! Tests the tunnel's nftables chains. The rules match only the device's name, so a veth pair stands
+//! in for WireGuard.
+
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use super::lab;
+use crate::testing::space::{DROP_TIMEOUT, NetNamespace};
+use crate::tests::firewall::rules_with_machines;
+
+/// Sends a datagram, and returns the source that the receiver saw. UDP tests a single direction.
+fn received_source(
+    sender: &NetNamespace,
+    source: &'static str,
+    receiver: &NetNamespace,
+    destination: &'static str,
+) -> Option<String> {
+    let socket = receiver.run(move || UdpSocket::bind((destination, 51_820)).unwrap());
+    socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
+    sender.run(move || {
+        UdpSocket::bind((source, 0))
+            .unwrap()
+            .send_to(b"x", (destination, 51_820))
+            .unwrap()
+    });
+    let (_, seen) = socket.recv_from(&mut [0; 1]).ok()?;
+    Some(seen.ip().to_string())
+}
+
+#[test]
+fn pod_addresses_use_only_the_tunnel_and_direct_routes() {
+    let (lab, remote) = (lab(), NetNamespace::new());
+    lab.node.connect_veth(
+        "cni-wg",
+        ["10.244.2.1/24", "fd44:0:0:2::1/64"],
+        &remote,
+        ["10.244.2.2/24", "fd44:0:0:2::2/64"],
+    );
+    for (namespace, command) in [
+        (&remote, "route add default via 10.244.2.1"),
+        (&remote, "route add default via fd44:0:0:2::1"),
+        (&lab.peer, "address add 10.244.1.2/32 dev lo"),
+        (&lab.peer, "address add fd44:0:0:1::2/128 dev lo"),
+        (&lab.peer, "route add default via 10.9.0.1"),
+        (&lab.peer, "route add default via fd09::1"),
+        (&lab.outsider, "address add 10.244.3.2/32 dev lo"),
+        (&lab.outsider, "address add fd44:0:0:3::2/128 dev lo"),
+        (&lab.outsider, "route add default via 192.0.2.1"),
+        (&lab.outsider, "route add default via 2001:db8::1"),
+        (&lab.node, "route add default via 192.0.2.2"),
+        (&lab.node, "route add default via 2001:db8::2"),
+        (&lab.node, "route add 10.244.1.0/24 via 10.9.0.2"),
+        (&lab.node, "route add fd44:0:0:1::/64 via fd09::2"),
+        (&lab.node, "route add 10.244.0.0/16 dev cni-wg"),
+        (&lab.node, "route add fd44::/56 dev cni-wg"),
+    ] {
+        namespace.ip(command);
+    }
+    let rules = rules_with_machines(
+        &[],
+        &["10.9.0.2", "fd09::2"],
+        "worker",
+        "",
+        "  networkAddon: {tunnel: wireguard}\n",
+    );
+    lab.node.load(&rules).unwrap();
+    // Neighbor discovery for forwarded packets waits for duplicate address detection.
+    std::thread::sleep(Duration::from_secs(3));
+
+    let pod = (&lab.pod, ["10.244.0.2", "fd44::2"]);
+    let direct_pod = (&lab.peer, ["10.244.1.2", "fd44:0:0:1::2"]);
+    let tunnel_pod = (&remote, ["10.244.2.2", "fd44:0:0:2::2"]);
+    let forged_pod = (&lab.outsider, ["10.244.3.2", "fd44:0:0:3::2"]);
+    let outsider = (&lab.outsider, ["192.0.2.2", "2001:db8::2"]);
+    let node = (&lab.node, ["192.0.2.1", "2001:db8::1"]);
+    for (from, to, expected) in [
+        (pod, tunnel_pod, Some(pod.1)),
+        (tunnel_pod, pod, Some(tunnel_pod.1)),
+        (pod, direct_pod, Some(pod.1)),
+        (direct_pod, pod, Some(direct_pod.1)),
+        (node, tunnel_pod, Some(["10.244.2.1", "fd44:0:0:2::1"])),
+        (outsider, node, Some(outsider.1)),
+        (outsider, tunnel_pod, None),
+        (forged_pod, pod, None),
+        (forged_pod, node, None),
+    ] {
+        for family in [0, 1] {
+            let (source, destination) = (from.1[family], to.1[family]);
+            let seen = received_source(from.0, source, to.0, destination);
+            assert_eq!(
+                seen.as_deref(),
+                expected.map(|both| both[family]),
+                "{source} to {destination}"
+            );
+        }
+    }
+
+    lab.node.ip("link delete cni-wg");
+    let leaks = || {
+        [0, 1].map(|family| {
+            received_source(pod.0, pod.1[family], forged_pod.0, forged_pod.1[family]).is_some()
+        })
+    };
+    assert_eq!(leaks(), [false; 2]);
+    lab.node.load("delete table inet machined\n").unwrap();
+    assert_eq!(leaks(), [true; 2], "only the rules prevent the leak");
+}
