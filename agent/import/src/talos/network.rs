@@ -41,8 +41,8 @@ pub(super) fn import_network(
         state.skip_unless_default(
             section.take("kubespan"),
             &[],
-            "KubeSpan is not supported: there is no encrypted mesh between machines",
-            "use a pod network with encryption, such as Cilium or Calico with WireGuard",
+            "KubeSpan is not imported: the built-in WireGuard tunnel carries only pod traffic",
+            "set cluster.networkAddon.tunnel to wireguard to encrypt pod traffic; the nodes must reach each other without NAT",
         );
     });
 }

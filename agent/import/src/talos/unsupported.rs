@@ -10,7 +10,7 @@ const CREATE_FROM_POD_HINT: &str = "create the virtual network interface from a 
 const KUBELET_SETTING_MESSAGE: &str = "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
 
 /// The unsupported documents, as (kinds, reason, alternative).
-const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 33] = [
+const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 34] = [
     (
         &["BGPInstanceConfig"],
         "machines do not support BGP",
@@ -119,13 +119,14 @@ const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 33] = [
         "put registry credentials under registries in the ClusterSecrets",
     ),
     (
-        &[
-            "WireguardConfig",
-            "KubeSpanConfig",
-            "KubeSpanEndpointsConfig",
-        ],
-        "WireGuard and KubeSpan are not supported: there is no encrypted mesh between machines",
-        "use a pod network with encryption, such as Cilium or Calico with WireGuard",
+        &["WireguardConfig"],
+        "WireGuard interfaces are not supported",
+        "set up WireGuard from a pod",
+    ),
+    (
+        &["KubeSpanConfig", "KubeSpanEndpointsConfig"],
+        "KubeSpan is not imported: the built-in WireGuard tunnel carries only pod traffic",
+        "set cluster.networkAddon.tunnel to wireguard to encrypt pod traffic; the nodes must reach each other without NAT",
     ),
     (
         &[
