@@ -64,6 +64,7 @@ nav:
           - operations/component-settings.md
           - operations/network.md
           - operations/firewall.md
+          - operations/pod-network.md
           - operations/registries.md
           - operations/disks.md
           - operations/raid.md
