@@ -17,7 +17,7 @@
 //! - [`provision`]: reinstall and reset.
 //! - [`upgrade`]: releases, preflight checks, boot entries, the trial boot, and Kubernetes and etcd
 //!   minor versions.
-//! - [`network`]: node IPs and NIC settings.
+//! - [`network`]: node IPs, NIC settings and the pod network's tunnel.
 //! - [`facts`]: the facts about the host that rendering needs.
 //! - [`extensions`]: extension manifests, and which builds a machine merges and keeps.
 //! - [`etcd`]: membership, health, the maintenance lock, backups, snapshots and disaster recovery.

@@ -32,11 +32,11 @@ pub(super) fn write_tunnel_chains(text: &mut String, config: &MachineConfig) {
             "{ip} daddr @{pods} rt {ip} nexthop != @{peers} drop"
         ));
     }
+    let clamp_mss = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu";
     let mut forwarded = vec![
-        "# Pods that are older than the tunnel still have a larger MTU.".to_owned(),
-        format!(
-            "iifname {{ {pod_links} }} tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"
-        ),
+        "# Outside clients, and pods that are older than the tunnel, have a larger MTU.".to_owned(),
+        format!("iifname {{ {pod_links} }} {clamp_mss}"),
+        format!("oifname {{ {pod_links} }} {clamp_mss}"),
     ];
     if config.network().firewall.enabled {
         forwarded.extend([
