@@ -296,6 +296,14 @@ e2e-terraform $FILTER="": provider secrets-tools
     @[ "$FILTER" = netns_terraform ] || just image qemu
     PROVIDER_MIRROR="$PWD/target/provider" just run-suite terraform "$FILTER" --no-capture
 
+# metadata of five clouds against mocks; the filters `cloud_init` and `daemon` boot no VM | root, QEMU, Go | 25 min
+[private]
+e2e-clouds $FILTER="":
+    @.ci/tool ec2-metadata-mock >/dev/null
+    @bash -c '. image/lib.sh; need_packages xorriso; command -v busybox >/dev/null || need_packages busybox' clouds
+    @[[ $FILTER == cloud_init* || $FILTER == daemon* ]] || just image qemu
+    root=$(image/peer/cloud-init.sh); CLOUD_INIT_ROOT=$root just run-suite clouds "$FILTER"
+
 # HTTP boot, install and upgrade with Secure Boot | QEMU | 25 min
 [private]
 e2e-secure-boot: binaries qemu nextest
