@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use futures_util::TryStreamExt;
@@ -31,6 +32,12 @@ pub(super) struct TunnelLink {
 /// Returns the index of the interface with the tunnel's name. This is the only cost of the tunnel
 /// for a machine that has none.
 pub(super) fn lookup_index() -> anyhow::Result<Option<u32>> {
+    // For a missing interface, `if_nametoindex` makes the kernel run `modprobe` and wait for the result.
+    // Unlike sysfs, this directory always shows the caller's network namespace.
+    let interfaces = Path::new("/proc/sys/net/ipv4/conf");
+    if !interfaces.join(TUNNEL_DEVICE).exists() {
+        return Ok(None);
+    }
     match if_nametoindex(TUNNEL_DEVICE) {
         Ok(index) => Ok(Some(index)),
         Err(Errno::ENODEV) => Ok(None),
