@@ -1,14 +1,18 @@
 //! Tests a crash after every step of storing and removing the node's WireGuard key.
 
 use super::disk;
-use crate::durable::steps;
+use crate::durable::{self, steps};
 use crate::network::tunnel::key::{TunnelPrivateKey, remove_key_file};
 use crate::testing::Scratch;
 
 #[test]
 fn tunnel_key_is_complete_or_missing_after_a_crash_at_any_step() {
     let scratch = Scratch::new();
-    let (roots, path) = ([scratch.path()], scratch.path().join("wireguard.key"));
+    let (roots, path) = (
+        [scratch.path()],
+        scratch.path().join("machined/wireguard.key"),
+    );
+    durable::make_directories(path.parent().unwrap()).unwrap();
     let stored = || {
         TunnelPrivateKey::load(&path)
             .unwrap()
