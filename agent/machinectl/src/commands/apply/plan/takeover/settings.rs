@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use machine_config::MachineConfig;
-use machine_plan::render::LOAD_BALANCER_PORT;
+use machine_plan::render::{API_SERVER_PORT, LOAD_BALANCER_PORT};
 
 use super::{Blocker, BlockerKind, TakeoverSurvey, blocker, security};
 use crate::commands::apply::takeover::{
@@ -40,6 +40,7 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
             .map(|server| check_api_server(settings, server))
             .unwrap_or_default();
         if node.flags.contains_key(API_SERVER) {
+            own.extend(check_listener(settings, node));
             own.extend(check_encryption(settings, node));
             own.extend(check_etcd_overrides(takeover, node));
             for config in settings.other_configs.iter().chain([&settings.config]) {
@@ -290,6 +291,32 @@ fn check_api_server(settings: &TakeoverSettings, server: &ApiServer) -> Vec<Bloc
         ));
     }
     found
+}
+
+/// The `kubernetes` Service has one port for all API servers, which each server sets when it starts.
+/// A retirement also relies on this address and port to detect a running API server.
+fn check_listener(settings: &TakeoverSettings, node: &LiveNode) -> Option<Blocker> {
+    let last = |flag: &str| node.flag_values(API_SERVER, flag).pop();
+    if let Some(port) = last("secure-port")
+        && port.parse::<u16>() != Ok(API_SERVER_PORT)
+    {
+        return Some(blocker(
+            BlockerKind::TakeoverEndpoint,
+            format!(
+                "the API server listens on port {port}, but a new API server would switch the kubernetes Service to port {API_SERVER_PORT}"
+            ),
+            format!("move all old API servers to port {API_SERVER_PORT} first"),
+        ));
+    }
+    let bound = last("bind-address")?.parse::<IpAddr>().ok()?;
+    let listed = settings.section.machine(&node.summary.name)?.address;
+    (!bound.is_unspecified() && bound != listed).then(|| {
+        blocker(
+            BlockerKind::TakeoverEndpoint,
+            format!("the API server listens only on {bound}, and not on its Node's address"),
+            "remove --bind-address from the old API servers first",
+        )
+    })
 }
 
 fn check_encryption(settings: &TakeoverSettings, node: &LiveNode) -> Option<Blocker> {

@@ -439,6 +439,18 @@ fn security_setting_blocks_until_the_file_has_an_equivalent() {
 }
 
 #[test]
+fn old_api_server_must_listen_on_port_6443_of_its_node() {
+    for (old, expected) in [
+        ("secure-port=6443 bind-address=0.0.0.0", vec![]),
+        ("bind-address=192.0.2.2", vec![]),
+        ("secure-port=8443", vec![TakeoverEndpoint]),
+        ("bind-address=198.51.100.2", vec![TakeoverEndpoint]),
+    ] {
+        assert_eq!(api_server_blockers(old, ""), expected, "{old}");
+    }
+}
+
+#[test]
 fn file_must_not_weaken_the_defaults() {
     for weaker in [
         "extraArgs: {disable-admission-plugins: PodSecurity}",
