@@ -406,6 +406,15 @@ fn implicit_settings_of_talos_are_kept() {
 }
 
 #[test]
+fn controllers_of_talos_are_added_to_the_default_controllers() {
+    let sections = "{}\n  controllerManager: {extraArgs: {controllers: bootstrapsigner}}";
+    let config = patch(&import_talos_with(sections, "").unwrap());
+    let flags = args(&config["cluster"]["controllerManager"]);
+    let expected = "controllers=*,tokencleaner,bootstrapsigner".to_owned();
+    assert!(flags.contains(&expected), "{flags:?}");
+}
+
+#[test]
 fn unsupported_security_settings_of_talos_fail_the_import() {
     for (api_server, document) in [
         ("{authorizationConfig: [{type: Webhook, name: policy}]}", ""),

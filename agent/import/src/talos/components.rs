@@ -33,7 +33,11 @@ pub(super) fn import_components(section: &mut InputSection, state: &mut ImportSt
 pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportState) {
     let to = field_path(&["cluster", "apiServer"]);
     import_common_settings(section, ComponentKind::ApiServer, &to, state);
-    add_implicit_list_values(&to.key("extraArgs"), state);
+    let lists = [
+        ("enable-admission-plugins", "NodeRestriction"),
+        ("authorization-mode", "Node,RBAC"),
+    ];
+    add_implicit_list_values(&lists, &to.key("extraArgs"), state);
     let names = section.take("certSANs").or(section.take("certExtraSANs"));
     state.copy_list(names, &to.key("certSANs"));
     import_embedded_file(section.take("auditPolicy"), to.key("auditPolicy"), state);
@@ -72,11 +76,12 @@ pub(super) fn import_api_server(section: &mut InputSection, state: &mut ImportSt
 }
 
 /// Talos appends these flags' values to its defaults, but an extra argument replaces the agent's.
-fn add_implicit_list_values(extra_args: &DocumentPath, state: &mut ImportState) {
-    for (flag, defaults) in [
-        ("enable-admission-plugins", "NodeRestriction"),
-        ("authorization-mode", "Node,RBAC"),
-    ] {
+fn add_implicit_list_values(
+    lists: &[(&str, &str)],
+    extra_args: &DocumentPath,
+    state: &mut ImportState,
+) {
+    for &(flag, defaults) in lists {
         let mut entries = state.draft.0.iter_mut();
         let Some(entry) =
             entries.find(|entry| entry.path == *extra_args && entry.value["name"] == flag)
@@ -97,6 +102,9 @@ fn add_implicit_list_values(extra_args: &DocumentPath, state: &mut ImportState) 
 pub(super) fn import_controller_manager(section: &mut InputSection, state: &mut ImportState) {
     let to = field_path(&["cluster", "controllerManager"]);
     import_common_settings(section, ComponentKind::ControllerManager, &to, state);
+    // Without `*`, the controller manager runs only the controllers that the flag names.
+    let lists = [("controllers", "*,tokencleaner")];
+    add_implicit_list_values(&lists, &to.key("extraArgs"), state);
 }
 
 pub(super) fn import_scheduler(section: &mut InputSection, state: &mut ImportState) {
