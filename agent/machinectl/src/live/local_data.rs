@@ -76,7 +76,7 @@ impl LocalData {
     pub fn find(node: &str, nodes: &[Value], volumes: &[Value], pods: &[Value]) -> Self {
         let local = volumes
             .iter()
-            .filter(|volume| is_local(volume, node, nodes, pods));
+            .filter(|volume| is_local(volume, node, nodes));
         let mut found = Self {
             volumes: local.map(describe_volume).collect(),
             ..Self::default()
@@ -122,19 +122,14 @@ impl LocalData {
     }
 }
 
-fn is_local(volume: &Value, node: &str, nodes: &[Value], pods: &[Value]) -> bool {
+fn is_local(volume: &Value, node: &str, nodes: &[Value]) -> bool {
     let spec = &volume["spec"];
     let terms = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"];
     let is_directory = directory_of(volume).is_some();
     if terms.is_null() {
-        // Without an affinity, the data is on the node whose pod has mounted the volume.
-        let claim = &spec["claimRef"];
-        return is_directory
-            && pods.iter().any(|pod| {
-                pod["metadata"]["namespace"] == claim["namespace"]
-                    && items(&pod["spec"]["volumes"])
-                        .any(|used| used["persistentVolumeClaim"]["claimName"] == claim["name"])
-            });
+        // The data is on every node where a pod has ever used the volume. The current pods do not
+        // show those nodes, because the workload may be stopped or may have been evicted.
+        return is_directory && !spec["claimRef"].is_null();
     }
     let selects = |candidate: &Value| items(terms).any(|term| term_matches(term, candidate));
     nodes.iter().any(|own| name_of(own) == node && selects(own))
@@ -173,7 +168,12 @@ fn describe_volume(volume: &Value) -> String {
     let place = directory_of(volume)
         .or(spec["csi"]["driver"].as_str())
         .unwrap_or("pinned to the node");
-    format!("{} ({claim}, {place})", name_of(volume))
+    let doubt = if spec["nodeAffinity"]["required"].is_null() {
+        ", no node affinity, so it may have data on any node"
+    } else {
+        ""
+    };
+    format!("{} ({claim}, {place}{doubt})", name_of(volume))
 }
 
 fn writable_host_paths(pod: &Value) -> impl Iterator<Item = &str> {
@@ -207,23 +207,25 @@ mod tests {
             let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
             json!({"metadata": {"name": value}, "spec": {"csi": {"driver": "lvm"}, "nodeAffinity": affinity}})
         };
-        let directory = |claim: &str| {
-            let spec = json!({"hostPath": {"path": "/data"}, "claimRef": {"namespace": "db", "name": claim}});
+        let directory = |claim: Value| {
+            let spec = json!({"hostPath": {"path": "/data"}, "claimRef": claim});
             json!({"metadata": {"name": "dir"}, "spec": spec})
         };
         let volumes = [
             pinned("host", "a"),
             pinned("host", "b"),
             pinned("zone", "z"),
-            directory("pg"),
-            directory("other"),
+            directory(json!({"namespace": "db", "name": "pg"})),
+            directory(Value::Null),
         ];
-        let used = json!({"persistentVolumeClaim": {"claimName": "pg"}});
-        let pod = json!({"metadata": {"namespace": "db"}, "spec": {"volumes": [used]}});
-        let found = LocalData::find("a", &nodes, &volumes, &[pod]);
+        // The node has no pods, as after a drain or with a workload that is scaled down.
+        let found = LocalData::find("a", &nodes, &volumes, &[]);
         assert_eq!(
             found.volumes,
-            ["a (unclaimed, lvm)", "dir (claim db/pg, /data)"]
+            [
+                "a (unclaimed, lvm)",
+                "dir (claim db/pg, /data, no node affinity, so it may have data on any node)"
+            ]
         );
     }
 
