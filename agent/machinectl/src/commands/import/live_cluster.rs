@@ -5,6 +5,7 @@ use std::path::Path;
 use machine_config::ClusterSecrets;
 use machine_import::{InputFile, LiveCluster};
 use machine_pki::TrustBundle;
+use serde_json::Value;
 
 use crate::failure::Failure;
 use crate::live::objects::{name_of, text};
@@ -56,7 +57,7 @@ pub(super) async fn read(
         etcd_version: etcd_version.map(str::to_owned),
         nodes,
         documents,
-        has_kube_proxy: proxy.is_some(),
+        has_kube_proxy: proxy.is_some_and(|proxy| !is_disabled(&proxy)),
         // A CoreDNS that Helm has installed stays under Helm's control.
         has_core_dns: dns
             .is_some_and(|dns| dns["metadata"]["labels"]["app.kubernetes.io/managed-by"] != "Helm"),
@@ -65,6 +66,12 @@ pub(super) async fn read(
         live.etcd_version = Some(query_etcd_version(&live, secrets).await?);
     }
     Ok(live)
+}
+
+/// Whether a DaemonSet selects no Node. Calico's eBPF mode disables kube-proxy in this way.
+fn is_disabled(daemon_set: &Value) -> bool {
+    let status = &daemon_set["status"];
+    !status["observedGeneration"].is_null() && status["desiredNumberScheduled"].as_u64() == Some(0)
 }
 
 fn connect(kubeconfig: &Path, secrets: &ClusterSecrets) -> Result<KubeClient, Failure> {
@@ -98,4 +105,22 @@ async fn query_etcd_version(
         }
     }
     Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn daemon_set_is_disabled_if_its_controller_has_found_no_node() {
+        for (generation, desired, expected) in
+            [(Some(2), 0, true), (Some(2), 3, false), (None, 0, false)]
+        {
+            let status =
+                json!({ "observedGeneration": generation, "desiredNumberScheduled": desired });
+            assert_eq!(is_disabled(&json!({ "status": status })), expected);
+        }
+    }
 }
