@@ -52,6 +52,7 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
                 ));
             }
         }
+        own.extend(check_address_holder(settings, node));
         if node.needs_flannel_plugin {
             own.push(blocker(BlockerKind::TakeoverPodNetwork,
 "Flannel does not install its CNI plugin, and the OS image lacks that plugin, so no pod could start on a new machine",
@@ -194,6 +195,26 @@ fn check_endpoint(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Block
             failure.message
         ),
         "set cluster.controlPlaneEndpoint to the address that the old kubelets use",
+    ))
+}
+
+/// Finds a static pod that may announce the endpoint's address, although no new machine would.
+fn check_address_holder(settings: &TakeoverSettings, node: &LiveNode) -> Option<Blocker> {
+    if !node.summary.control_plane || settings.config.virtual_ip().is_some() {
+        return None;
+    }
+    let suffix = format!("-{}", node.summary.name);
+    let mut pods = node.local.static_pods.iter();
+    let pod = pods.find_map(|pod| {
+        let pod = pod.strip_suffix(suffix.as_str())?;
+        (pod.contains("kube-vip") || pod.contains("keepalived")).then_some(pod)
+    })?;
+    Some(blocker(
+        BlockerKind::TakeoverEndpoint,
+        format!(
+            "the static pod {pod} may announce the endpoint's address, but the file has no cluster.virtualIP, so the endpoint would stop with the last old control plane"
+        ),
+        "set cluster.virtualIP; if the address is announced with BGP or is not the endpoint, replace the static pod with a DaemonSet",
     ))
 }
 

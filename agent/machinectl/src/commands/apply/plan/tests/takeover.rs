@@ -300,6 +300,15 @@ fn unknown_machine_and_early_worker_are_refused() {
 }
 
 #[test]
+fn static_pod_that_announces_an_address_needs_a_virtual_ip() {
+    let mut world = World::taking_over("c1");
+    world.live().nodes[0].local.static_pods = vec!["kube-system/kube-vip-c-old1".to_owned()];
+    assert_eq!(world.blockers(), [TakeoverEndpoint]);
+    world.takeover().settings.config = parse(&format!("{CONFIG}  virtualIP: 192.0.2.100\n"));
+    assert_eq!(world.steps(), JOIN_C1);
+}
+
+#[test]
 fn second_voter_needs_confirmation() {
     let mut world = World::taking_over("c1");
     world.retire("c-old2 c-old3");
