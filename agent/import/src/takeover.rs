@@ -84,7 +84,7 @@ fn entries(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn is_control_plane(node: &Value) -> bool {
+pub(crate) fn is_control_plane(node: &Value) -> bool {
     !node["metadata"]["labels"][CONTROL_PLANE_KEY].is_null()
 }
 

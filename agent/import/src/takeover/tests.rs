@@ -435,3 +435,16 @@ fn unsupported_security_settings_of_talos_fail_the_import() {
         assert!(message.contains("cannot omit"), "{message}");
     }
 }
+
+#[test]
+fn talos_requires_tls_1_3_only_from_version_1_14() {
+    let text = "version: v1alpha1\nmachine: {type: controlplane}\ncluster:\n  clusterName: demo\n  controlPlane: {endpoint: 'https://192.0.2.10:6443'}\n";
+    for (os, expected) in [("Talos (v1.13.2)", false), ("Talos (v1.14.0)", true)] {
+        let mut old = OldCluster::new("1.36.8");
+        old.live.nodes[0]["status"]["nodeInfo"] = json!({ "osImage": os });
+        let imported = import_talos_takeover(&[input("talos.yaml", text)], &old.live, &old.options);
+        let flags = args(&patch(&imported.unwrap())["cluster"]["apiServer"]);
+        let has_flag = flags.contains(&"tls-min-version=VersionTLS13".to_owned());
+        assert_eq!(has_flag, expected, "{os}");
+    }
+}

@@ -16,7 +16,7 @@ use crate::draft::field_path;
 use crate::input::{InputValue, ValueOrigin};
 use crate::state::ImportState;
 use crate::takeover::{
-    LiveCluster, explain_required_setting, import_live_cluster, list_at, text_at,
+    LiveCluster, explain_required_setting, import_live_cluster, is_control_plane, list_at, text_at,
 };
 use crate::{ImportError, ImportOptions, ImportedConfig, InputFile};
 
@@ -221,7 +221,7 @@ impl IdentityDocuments {
 
     /// Turns the imported config of one Talos machine into the settings for all new machines.
     pub(super) fn adapt_draft(&self, live: &LiveCluster, state: &mut ImportState) {
-        self.add_api_server_flags(state);
+        self.add_api_server_flags(live, state);
         self.refuse_extra_authorizers(state);
         let audit_policy = field_path(&["cluster", "apiServer", "auditPolicy"]);
         if !state.draft.has(&audit_policy) {
@@ -269,7 +269,7 @@ impl IdentityDocuments {
     }
 
     /// Adds the security flags that Talos sets implicitly, unless the config overrides them.
-    fn add_api_server_flags(&self, state: &mut ImportState) {
+    fn add_api_server_flags(&self, live: &LiveCluster, state: &mut ImportState) {
         const EXTRA_ARGS: [&str; 3] = ["cluster", "apiServer", "extraArgs"];
         let origin = ValueOrigin::Implicit("the API server flags of Talos");
         let issuer = self
@@ -289,7 +289,9 @@ impl IdentityDocuments {
             .values_at(&EXTRA_ARGS)
             .filter_map(|arg| arg["name"].as_str());
         let names: Vec<String> = names.map(str::to_owned).collect();
-        flags.push(("tls-min-version", "VersionTLS13"));
+        if !live.nodes.iter().any(accepts_tls_1_2) {
+            flags.push(("tls-min-version", "VersionTLS13"));
+        }
         if self.document("KubeAuthenticationConfig").is_none() {
             flags.push(("anonymous-auth", "false"));
         }
@@ -303,6 +305,16 @@ impl IdentityDocuments {
             }
         }
     }
+}
+
+/// Whether a Node is a control plane with Talos before v1.14, whose API server accepts TLS 1.2.
+fn accepts_tls_1_2(node: &Value) -> bool {
+    let os = node["status"]["nodeInfo"]["osImage"].as_str();
+    let minor = os.and_then(|os| {
+        let (minor, _) = os.strip_prefix("Talos (v1.")?.split_once('.')?;
+        minor.parse::<u16>().ok()
+    });
+    is_control_plane(node) && minor.is_some_and(|minor| minor < 14)
 }
 
 /// Accepts PEM text, or PEM text in base64 as in the older format.
