@@ -7,6 +7,7 @@ mod settings;
 
 use super::{Action, Blocker, BlockerKind, Phase, Plan, Planner, Step, Survey};
 use crate::commands::apply::takeover::TakeoverSurvey;
+use crate::failure::Failure;
 
 impl Planner<'_> {
     /// Plans the test of each new control plane that has joined but has not passed the test.
@@ -90,13 +91,13 @@ impl Planner<'_> {
                 Action::SaveSnapshot | Action::Enrol | Action::VerifyTakeover
             )
         }) || (takeover.live.is_err() && !plan.has_changes());
-        if let Err(failure) = &takeover.live
+        if let Some(failure) = comparison_failure(takeover)
             && !needs_health
             && plan.has_action(&[Action::UpdateConfig])
         {
             blockers.push(blocker(BlockerKind::TakeoverUnreachable,
 format!("cannot compare the new configs with the old control planes: {}", failure.message),
-"restore access to the Kubernetes API; if that needs a config change, write the config with machinectl render --machine-config NAME, and send it with machinectl apply-config",
+"restore access to the Kubernetes API and etcd; if that needs a config change, write the config with machinectl render --machine-config NAME, and send it with machinectl apply-config",
 ));
         }
         let mut warnings = settings::warnings(takeover);
@@ -153,6 +154,18 @@ format!("cannot compare the new configs with the old control planes: {}", failur
             ));
         }
         found
+    }
+}
+
+/// Returns why the file cannot be compared with the old API servers' flags, or with the data in etcd
+/// that they must be able to decrypt.
+fn comparison_failure(takeover: &TakeoverSurvey) -> Option<&Failure> {
+    match &takeover.live {
+        Err(failure) => Some(failure),
+        Ok(live) if takeover.old_nodes().any(|node| node.summary.control_plane) => {
+            live.etcd.as_ref().err()
+        }
+        Ok(_) => None,
     }
 }
 

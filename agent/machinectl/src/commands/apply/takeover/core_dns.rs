@@ -72,6 +72,15 @@ fn losses(pod: &Value, files: &Value) -> Vec<String> {
     if items(&container["envFrom"]).next().is_some() {
         found.push("the environment variables from envFrom".to_owned());
     }
+    // These settings change the upstream servers and host names that CoreDNS reads from its pod.
+    for field in ["dnsConfig", "hostAliases"] {
+        if !pod[field].is_null() {
+            found.push(format!("the pod's {field}"));
+        }
+    }
+    if pod["dnsPolicy"] != "Default" {
+        found.push(format!("the dnsPolicy {}", text(&pod["dnsPolicy"])));
+    }
     found
 }
 
@@ -108,6 +117,23 @@ mod tests {
                 "the volume zones",
                 "the container sync",
                 "the environment variable ZONE"
+            ]
+        );
+    }
+
+    #[test]
+    fn resolver_settings_of_the_pod_are_lost() {
+        let pod = json!({
+            "dnsPolicy": "None",
+            "dnsConfig": { "nameservers": ["192.0.2.53"] },
+            "hostAliases": [{ "ip": "192.0.2.7", "hostnames": ["db"] }],
+        });
+        assert_eq!(
+            losses(&pod, &Value::Null),
+            [
+                "the pod's dnsConfig",
+                "the pod's hostAliases",
+                "the dnsPolicy None"
             ]
         );
     }

@@ -1,5 +1,5 @@
-//! Finds the authentication, authorization, admission and audit settings of an old API server that
-//! a new API server would lack. The contents of the old server's files cannot be observed.
+//! Finds the authentication, authorization, admission, audit and feature settings of an old API
+//! server that a new API server would lack. The contents of the old server's files cannot be observed.
 
 use machine_config::{COMPONENT_FILES_DIR, ComponentSettings, TakeoverSource};
 use serde_json::Value;
@@ -58,6 +58,7 @@ pub(super) fn check(
     let servers = ServerPair { old, new };
     let mut found = servers.check_flags(source);
     found.extend(servers.check_admission_plugins());
+    found.extend(servers.check_api_features());
     found.extend(servers.check_authorizers());
     found.extend(servers.check_anonymous_access());
     found
@@ -113,6 +114,20 @@ format!("the API server does not disable the admission plugin {plugin}, but a ne
 "remove the plugin from disable-admission-plugins in cluster.apiServer.extraArgs until the takeover is finished",
 ));
             }
+        }
+        found
+    }
+
+    /// An API server drops the fields of a disabled feature from the objects that it writes.
+    fn check_api_features(&self) -> Vec<Blocker> {
+        let mut found = Vec::new();
+        for flag in ["feature-gates", "runtime-config"] {
+            let new = self.new_values(flag, "");
+            let lost = self
+                .old_values(flag)
+                .into_iter()
+                .filter(|old| !new.iter().any(|new| new.eq_ignore_ascii_case(old)));
+            found.extend(lost.map(|entry| missing(&format!("{entry} in --{flag}"), EXTRA_ARGS)));
         }
         found
     }

@@ -426,6 +426,14 @@ fn security_setting_blocks_until_the_file_has_an_equivalent() {
             "extraArgs: {tls-min-version: VersionTLS13}",
         ),
         (
+            "runtime-config=api/beta=true",
+            "extraArgs: {runtime-config: 'api/alpha=false, api/beta=true'}",
+        ),
+        (
+            "feature-gates=AllBeta=True",
+            "extraArgs: {feature-gates: AllBeta=true}",
+        ),
+        (
             "authorization-mode=RBAC,Node",
             "extraArgs: {authorization-mode: 'RBAC,Node'}",
         ),
@@ -496,12 +504,14 @@ fn second_etcd_must_be_in_the_file_and_outside_the_cluster() {
 }
 
 #[test]
-fn config_update_needs_the_kubernetes_api_but_not_a_healthy_etcd() {
+fn config_update_needs_the_kubernetes_api_and_etcd_but_not_every_member() {
     let mut world = World::taking_over("c1");
     world.join("c1", 10);
     world.change("c1");
     world.etcd().members[0].silent = "down".to_owned();
     assert_eq!(world.blockers(), []);
+    world.live().etcd = Err(Failure::unreachable("down"));
+    assert_eq!(world.blockers(), [TakeoverUnreachable]);
     world.takeover().live = Err(Failure::unreachable("down"));
     assert_eq!(world.blockers(), [TakeoverUnreachable]);
     assert!(world.plan().blockers[0].next.contains("apply-config"));
