@@ -73,7 +73,7 @@ pub(crate) fn host_network_lists_the_peer(cluster: &mut RoutedCluster<'_>) -> an
         || {
             Ok(cluster
                 .machinectl(&["host", "network", "-n", W1.name])?
-                .contains("1 of 1 peers connected"))
+                .contains("1 of 1 peer connected"))
         },
     )
 }
