@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use machine_config::MachineConfig;
 
-use super::{TrafficSource, family_keyword};
+use super::{MACHINE_API_PORT, TrafficSource, family_keyword};
 use crate::network::tunnel::TUNNEL_DEVICE;
 
 pub(super) fn write_tunnel_chains(text: &mut String, config: &MachineConfig) {
@@ -19,6 +19,8 @@ pub(super) fn write_tunnel_chains(text: &mut String, config: &MachineConfig) {
     let mut outgoing = vec![
         "# Traffic to pods never follows the default route, even if the tunnel is down.".to_owned(),
         format!("oifname {{ \"lo\", {pod_links} }} accept"),
+        "# The machine API stays reachable from local subnets inside the pod range.".to_owned(),
+        format!("tcp sport {MACHINE_API_PORT} fib saddr type local accept"),
     ];
     for range in config.pod_subnets() {
         let v4 = range.addr().is_ipv4();

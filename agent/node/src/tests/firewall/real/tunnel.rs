@@ -28,6 +28,21 @@ fn received_source(
 }
 
 #[test]
+fn machine_api_is_reachable_from_a_subnet_inside_the_pod_range() {
+    let lab = lab();
+    lab.node.ip("address add 10.244.200.1/24 dev wan");
+    lab.outsider.ip("address add 10.244.200.2/24 dev en0");
+    let addon = "  networkAddon: {tunnel: wireguard}\n";
+    let rules = rules_with_machines(&[], &[], "worker", "", addon);
+    lab.node.load(&rules).unwrap();
+    let node = "10.244.200.1".parse().unwrap();
+    assert_eq!(
+        lab.outsider.reaches(node, &[5000, 50_000]),
+        [(50_000, "10.244.200.2".to_owned())]
+    );
+}
+
+#[test]
 fn pod_addresses_use_only_the_tunnel_and_direct_routes() {
     let (lab, remote) = (lab(), NetNamespace::new());
     lab.node.connect_veth(
