@@ -51,6 +51,23 @@ pub(super) fn write_tunnel_chains(text: &mut String, config: &MachineConfig) {
     write_chain(text, "prerouting", "raw", &incoming);
     write_chain(text, "forward", "mangle", &forwarded);
     write_chain(text, "postrouting", "filter", &outgoing);
+    write_source_check_chain(text, config);
+}
+
+/// Until the device has an address, masquerading selects the node IP, which peers reject. Conntrack
+/// would keep that translation for as long as a UDP client keeps sending. A dropped first packet
+/// leaves no conntrack entry.
+fn write_source_check_chain(text: &mut String, config: &MachineConfig) {
+    text.push_str("    chain tunnel_source {\n        type filter hook postrouting priority srcnat + 1; policy accept;\n");
+    for range in config.pod_subnets() {
+        let v4 = range.addr().is_ipv4();
+        let (ip, pods) = (family_keyword(v4), TrafficSource::Pods.set_name(v4));
+        let _infallible = writeln!(
+            text,
+            "        oifname \"{TUNNEL_DEVICE}\" ct state new {ip} saddr != @{pods} drop"
+        );
+    }
+    text.push_str("    }\n");
 }
 
 fn write_chain(text: &mut String, hook: &str, priority: &str, rules: &[String]) {

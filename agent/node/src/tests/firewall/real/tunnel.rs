@@ -120,3 +120,31 @@ fn pod_addresses_use_only_the_tunnel_and_direct_routes() {
     lab.node.load("delete table inet machined\n").unwrap();
     assert_eq!(leaks(), [true; 2], "only the rules prevent the leak");
 }
+
+#[test]
+fn flow_that_starts_before_the_device_has_an_address_gets_a_pod_source_later() {
+    let (lab, remote) = (lab(), NetNamespace::new());
+    lab.node.connect_veth(
+        "cni-wg",
+        ["10.244.2.1/24", "fd44:0:0:2::1/64"],
+        &remote,
+        ["10.244.2.2/24", "fd44:0:0:2::2/64"],
+    );
+    remote.ip("route add default dev en0");
+    lab.node.ip("address delete 10.244.2.1/24 dev cni-wg");
+    lab.node.ip("route add 10.244.0.0/16 dev cni-wg");
+    // Masquerading falls back to the address of the first interface, which must not be a pod address.
+    lab.node.ip("address delete 10.244.0.1/24 dev cni0");
+    let addon = "  networkAddon: {tunnel: wireguard}\n";
+    let rules = rules_with_machines(&[], &[], "worker", "", addon);
+    lab.node.load(&rules).unwrap();
+    let server = remote.run(|| UdpSocket::bind("10.244.2.2:9000").unwrap());
+    server.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
+    let client = lab.node.run(|| UdpSocket::bind("192.0.2.1:0").unwrap());
+
+    assert!(client.send_to(b"x", "10.244.2.2:9000").is_err());
+    lab.node.ip("address add 10.244.2.1/32 dev cni-wg");
+    client.send_to(b"x", "10.244.2.2:9000").unwrap();
+    let (_, source) = server.recv_from(&mut [0; 1]).unwrap();
+    assert_eq!(source.ip().to_string(), "10.244.2.1");
+}
