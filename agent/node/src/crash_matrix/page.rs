@@ -137,7 +137,7 @@ pub(super) const TUNNEL: &Argument = &Argument {
     text: "Only the private key is stored. The key is synced before the kernel receives it, and is \
      removed before the device. The next run reads the device and its peers from the kernel and \
      plans the remaining changes. After a reboot, the device is created again with the stored key. \
-     A power cut just before the removal leaves an unused key file.",
+     A key file that the config no longer needs is removed even if the device is gone.",
     tests: TUNNEL_TESTS,
 };
 

@@ -1,6 +1,7 @@
 //! Observes the host for a reconcile pass: units, routes, files, certificates and disk space.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use machine_plan::health::probe::Probe;
 use machine_plan::network::tunnel::ObservedTunnel;
@@ -9,7 +10,7 @@ use machine_plan::reconcile::observed::{ObservedHost, ObservedUnit};
 
 use super::ObserveContext;
 use crate::network::routes;
-use crate::paths::unit_note_path;
+use crate::paths::{TUNNEL_KEY_FILE, unit_note_path};
 use crate::pki::certs;
 use crate::probe::{PROBE_TIMEOUT, probe_timeout_message, with_probe_timeout};
 use crate::storage::{disk_space, volumes};
@@ -101,6 +102,7 @@ impl HostProbeResults {
             routes,
             on_link_subnets,
             tunnel: self.tunnel,
+            has_tunnel_key: Path::new(TUNNEL_KEY_FILE).is_file(),
             file_systems: disk_space::observe_disk_space(),
             on_trial: trial::trial_in_progress(),
         }

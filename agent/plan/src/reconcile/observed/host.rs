@@ -48,6 +48,9 @@ pub struct ObservedHost {
     /// leftover device is removed.
     #[serde(skip)]
     pub tunnel: Probe<ObservedTunnel>,
+    /// Whether the state partition has the tunnel's private key. Unlike the device, the key survives a reboot.
+    #[serde(skip)]
+    pub has_tunnel_key: bool,
     /// The size and free space of file systems, by mount point.
     pub file_systems: BTreeMap<String, Probe<FileSystemSpace>>,
     /// Whether this is a trial boot that has not passed its health checks yet. If so, the machine

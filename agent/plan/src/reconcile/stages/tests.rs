@@ -207,7 +207,10 @@ pub(super) fn execute(desired: &DesiredState, observed: &mut ObservedState, acti
         }
         Action::SetTunnel { device } => pod_tunnel::set_device(observed, device),
         Action::SetTunnelPeers { set, remove } => pod_tunnel::set_peers(observed, set, remove),
-        Action::RemoveTunnel => observed.host.tunnel = Probe::Absent,
+        Action::RemoveTunnel => {
+            observed.host.tunnel = Probe::Absent;
+            observed.host.has_tunnel_key = false;
+        }
         Action::JoinEtcd { .. }
         | Action::PromoteMember { .. }
         | Action::RemoveMember { .. }

@@ -92,9 +92,10 @@ pub(super) fn update_peers(ctx: &StageContext<'_>, paths: &PodNetworkPaths<'_>) 
     has_changes.then_some(Action::SetTunnelPeers { set, remove })
 }
 
-/// Deletes a device that the config no longer has.
+/// Deletes a device that the config no longer has. After a reboot, only the key is left to delete.
 pub(super) fn remove_unused_device(ctx: &StageContext<'_>) -> Option<Action> {
-    has_unused_device(ctx).then_some(Action::RemoveTunnel)
+    let has_unused_key = !ctx.desired.config.uses_pod_tunnel() && ctx.observed.host.has_tunnel_key;
+    (has_unused_device(ctx) || has_unused_key).then_some(Action::RemoveTunnel)
 }
 
 /// Whether the config has no tunnel, but other nodes may still send through the device.

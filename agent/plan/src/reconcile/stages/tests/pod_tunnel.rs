@@ -23,6 +23,7 @@ const STAGES: [Stage; 4] = [Stage::Firewall, Stage::Node, Stage::Network, Stage:
 
 pub(super) fn set_device(observed: &mut ObservedState, device: &TunnelDevice) {
     let previous = observed.host.tunnel.seen().cloned().unwrap_or_default();
+    observed.host.has_tunnel_key = true;
     observed.host.tunnel = Probe::Seen(ObservedTunnel {
         public_key: Some(OWN_KEY),
         device: device.clone(),
@@ -200,6 +201,16 @@ fn switching_off_keeps_the_tunnel_until_the_key_is_withdrawn() {
     assert_eq!(published_key(machine.node()), PublishedTunnelKey::Missing);
     assert_eq!(machine.observed.host.tunnel, Probe::Absent);
     assert_eq!(routes(&machine.observed), ["10.244.1.0/24 10.0.2.1"]);
+}
+
+#[test]
+fn switching_off_with_a_reboot_removes_the_private_key() {
+    let mut machine = Machine::running(ON, &[with_key(1)]);
+    machine.reboot();
+    machine.desired = desired_with_addon(OFF);
+    assert!(machine.observed.host.has_tunnel_key);
+    machine.converge();
+    assert!(!machine.observed.host.has_tunnel_key);
 }
 
 #[test]
