@@ -48,7 +48,12 @@ fn add_physical_nic(entry: &YamlNode, reader: &mut Reader) -> Parsed<()> {
     let mut nic = new_nic(selector(entry)?);
     nic.mtu = optional(entry, "mtu").map(mtu).transpose()?;
     let mut ipv4 = false;
-    let mut ipv6 = !reader.is_legacy && reader.lenient(entry, "accept-ra", boolean) == Some(true);
+    let accept_ra = if reader.is_legacy {
+        None
+    } else {
+        reader.lenient(entry, "accept-ra", boolean)
+    };
+    let mut ipv6 = accept_ra == Some(true);
     for subnet in list(entry, "subnets") {
         reader.check_keys(subnet, SUBNET_KEYS, "")?;
         let kind = required(subnet, "type")?;
@@ -75,6 +80,13 @@ fn add_physical_nic(entry: &YamlNode, reader: &mut Reader) -> Parsed<()> {
         add_subnet_options(subnet, is_static, &mut nic, reader)?;
     }
     set_dhcp(&mut nic, ipv4, ipv6);
+    if accept_ra == Some(false) {
+        if ipv6 {
+            reader.warn_unsupported(entry.place, "accept-ra: false beside DHCPv6 or SLAAC");
+        } else {
+            nic.dhcp_ipv6 = false;
+        }
+    }
     reader.add_nic(nic, entry.place);
     Ok(())
 }

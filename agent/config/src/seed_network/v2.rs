@@ -208,6 +208,9 @@ fn add_dhcp(entry: &YamlNode, nic: &mut Interface, reader: &mut Reader) -> Parse
         dhcp4 == Some(true),
         dhcp6 == Some(true) || accept_ra == Some(true),
     );
+    if !nic.dhcp && accept_ra == Some(false) {
+        nic.dhcp_ipv6 = false;
+    }
     if dhcp6 == Some(true) && accept_ra == Some(false) {
         reader.warn_unsupported(entry.place, "accept-ra: false beside dhcp6: true");
     }

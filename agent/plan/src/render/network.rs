@@ -96,7 +96,9 @@ fn interface_file(interface: &Interface, network: &NetworkSettings) -> String {
     for (key, name) in upper_devices {
         push_key_value(&mut text, key, name);
     }
-    if interface.dhcp && !uses_dhcpv6 {
+    if !interface.dhcp_ipv6 {
+        // Without DHCP, only a seed's `accept-ra: false` sets this. networkd's default is to accept
+        // router advertisements.
         push_key_value(&mut text, "IPv6AcceptRA", "no");
     }
     if uses_dhcpv6 {
@@ -199,6 +201,23 @@ mod tests {
         );
         assert_eq!(files[0].content.expose().matches("UseDNS=yes").count(), 3);
         assert!(files[1].content.expose().contains("DNS=192.0.2.53"));
+    }
+
+    #[test]
+    fn static_seed_refuses_router_advertisements_only_on_request() {
+        for template in [
+            "version: 2\nethernets: {ens3: {KEY addresses: [192.0.2.11/24]}}",
+            "version: 1\nconfig: [{type: physical, name: ens3, KEY subnets: [{type: static, address: 192.0.2.11/24}]}]",
+        ] {
+            for (key, refuses) in [("accept-ra: false,", true), ("", false)] {
+                let seed = template.replace("KEY", key);
+                let network = machine_config::parse_cloud_init_network_config(seed.as_bytes());
+                let files = super::network_files(&network.unwrap());
+                let text = files[0].content.expose();
+                assert_eq!(text.contains("IPv6AcceptRA=no"), refuses, "{seed}");
+                assert!(text.contains("DHCP=no"), "{seed}");
+            }
+        }
     }
 
     #[test]
