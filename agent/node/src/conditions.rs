@@ -308,7 +308,7 @@ impl ConditionKind {
                 "set machine.network.interfaces, which replaces the seed's network-config; machinectl host network lists the NICs"
             }
             Self::CloudMetadataMissing => {
-                "see machinectl events for metadata errors; on an unsupported platform, set providerID in machine.kubelet.extraConfig"
+                "see machinectl events for metadata errors, or set providerID in machine.kubelet.extraConfig"
             }
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"

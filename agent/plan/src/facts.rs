@@ -70,6 +70,8 @@ pub struct PlatformFacts {
     /// The platform's name, such as `aws`.
     pub name: Option<String>,
     pub provider_id: Option<String>,
+    /// Whether the machine is on a supported platform that has not supplied the provider ID yet.
+    pub awaits_provider_id: bool,
     pub zone: Option<String>,
     pub region: Option<String>,
     /// The instance's public address. With 1:1 NAT, no interface has this address.

@@ -33,11 +33,12 @@ pub fn platform_conditions(
             message,
         ));
     }
-    if config.kubelet().needs_provider_id() && facts.provider_id.is_none() {
+    // On other platforms, such as Proxmox and vSphere, the cloud controller manager sets the ID.
+    if config.kubelet().needs_provider_id() && facts.awaits_provider_id {
         conditions.push(Condition::new(
             ConditionKind::CloudMetadataMissing,
             "provider ID",
-            "machine.cloudProvider is external, but no platform has supplied a provider ID",
+            "machine.cloudProvider is external, but the platform has not supplied a provider ID",
         ));
     }
     if config.network().firewall.block_pod_metadata_access && facts.metadata_endpoints.is_empty() {

@@ -224,6 +224,7 @@ impl PlatformService {
                 .instance
                 .as_ref()
                 .map(|instance| instance.provider_id.clone()),
+            awaits_provider_id: self.source.is_some() && record.instance.is_none(),
             metadata_endpoints: self.metadata_endpoints.clone(),
             ..PlatformFacts::default()
         };

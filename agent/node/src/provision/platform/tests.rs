@@ -291,6 +291,7 @@ async fn cloned_disk_never_uses_the_originals_provider_id() {
     machine.write("dmi/product_uuid", "clone");
     machine.open(false);
     assert_eq!(machine.facts().provider_id, None);
+    assert!(machine.facts().awaits_provider_id);
     machine.respond(METADATA, 200, "instance-id: 43");
     assert_eq!(
         machine.boot(false).await.provider_id.unwrap(),
@@ -393,6 +394,7 @@ fn conditions_name_a_missing_tunnel_and_a_missing_provider_id() {
             .config;
         let facts = PlatformFacts {
             name: platform.map(str::to_owned),
+            awaits_provider_id: platform.is_some(),
             ..PlatformFacts::default()
         };
         let conditions = platform_conditions(&config, &facts, has_peers).into_iter();
@@ -403,5 +405,9 @@ fn conditions_name_a_missing_tunnel_and_a_missing_provider_id() {
     assert_eq!(objects("none", "none", Some("aws"), true), ["platform"]);
     assert!(objects("none", "wireguard", Some("aws"), true).is_empty());
     assert!(objects("none", "none", Some("aws"), false).is_empty());
-    assert_eq!(objects("external", "none", None, true), ["provider ID"]);
+    assert_eq!(
+        objects("external", "wireguard", Some("aws"), true),
+        ["provider ID"]
+    );
+    assert!(objects("external", "none", None, true).is_empty());
 }
