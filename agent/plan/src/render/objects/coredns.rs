@@ -1,7 +1,7 @@
 //! The CoreDNS objects: a DaemonSet that runs the binary from the OS image, or kubeadm's Deployment
 //! if images come from a registry.
 
-use machine_config::{ComponentImageSource, MachineConfig};
+use machine_config::{CloudProvider, ComponentImageSource, MachineConfig};
 use serde_json::{Value, json};
 
 use super::rbac::{cluster_role, cluster_role_binding, service_account_subject};
@@ -16,6 +16,8 @@ use crate::render::{gates, images};
 
 const NAME: &str = "coredns";
 const ROLE: &str = "system:coredns";
+/// The taint that a node has until a cloud controller manager initializes it.
+const UNINITIALIZED_TAINT: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 pub(super) fn coredns_objects(config: &MachineConfig) -> Vec<Value> {
     let version = *config.effective_kubernetes_version();
@@ -150,6 +152,12 @@ fn deployment(config: &MachineConfig, prefix: &str) -> Value {
     for key in role_toleration_keys(version) {
         tolerations.push(json!({ "key": key, "effect": "NoSchedule" }));
     }
+    // The cloud controller manager may need the cluster's DNS to reach its cloud's API.
+    if config.kubelet().cloud_provider == CloudProvider::External {
+        tolerations.push(
+            json!({ "key": UNINITIALIZED_TAINT, "operator": "Exists", "effect": "NoSchedule" }),
+        );
+    }
     let mut container = container(images::coredns_image(prefix, version));
     container["resources"] = json!({
         "limits": { "memory": "170Mi" },
@@ -276,4 +284,24 @@ fn service(config: &MachineConfig) -> Value {
         service["spec"]["trafficDistribution"] = "PreferSameNode".into();
     }
     service
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deployment_tolerates_uninitialized_nodes_only_with_an_external_cloud_provider() {
+        for (provider, tolerates) in [("external", true), ("none", false)] {
+            let text = format!(
+                "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: controlplane, hostname: cp1, cloudProvider: {provider}}}\n\
+                 cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: api.example, kubernetesVersion: v1.37.0}}\n"
+            );
+            let config = machine_config::parse_and_validate(text.as_bytes())
+                .unwrap()
+                .config;
+            let object = deployment(&config, "registry.example").to_string();
+            assert_eq!(object.contains(UNINITIALIZED_TAINT), tolerates);
+        }
+    }
 }
