@@ -27,8 +27,12 @@ pub(super) async fn read_instance(
         let metadata = client.get(META_DATA).await?;
         let network = client.get_optional(NETWORK_DATA).await?;
         // Only the EC2-compatible paths have the floating IP, and not every cloud serves them.
-        let floating_ip = client.get_text("latest/meta-data/public-ipv4").await;
-        (metadata, network, floating_ip.unwrap_or_default())
+        // A temporary failure is retried, because the result is stored and never read again.
+        let floating_ip = match client.get_text("latest/meta-data/public-ipv4").await {
+            Err(MetadataError::Status { status: ..=501, .. }) => String::new(),
+            result => result?,
+        };
+        (metadata, network, floating_ip)
     };
     let metadata = parse_json("meta_data.json", &metadata)?;
     let id = id_segment("instance ID", text(&metadata["uuid"]))?;

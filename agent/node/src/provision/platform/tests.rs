@@ -177,6 +177,27 @@ async fn invalid_values_reach_neither_the_facts_nor_the_console() {
     assert!(!format!("{facts:?} {messages:?}").contains("injected"));
 }
 
+#[tokio::test]
+async fn openstack_retries_the_floating_ip_only_after_a_temporary_failure() {
+    let machine = TestMachine::start("product_name", "OpenStack Nova").await;
+    machine.respond(
+        "GET /openstack/latest/meta_data.json",
+        200,
+        r#"{"uuid": "a-b"}"#,
+    );
+    for (status, is_final) in [
+        (404, true),
+        (500, true),
+        (429, false),
+        (503, false),
+        (0, false),
+    ] {
+        machine.respond("GET /latest/meta-data/public-ipv4", status, "");
+        let result = machine.source().read_instance().await;
+        assert_eq!(result.is_ok(), is_final, "{status}");
+    }
+}
+
 #[test]
 fn openstack_network_is_stored_only_if_it_is_static_and_supported() {
     let convert = |link: &str, network: &str| {
