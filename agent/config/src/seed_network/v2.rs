@@ -24,12 +24,15 @@ const UNSUPPORTED_NIC_KEYS: &str = "activation-mode auth critical delay-virtual-
     tcp-segmentation-offload tcp6-segmentation-offload transmit-checksum-offload \
     virtual-function-count wakeonlan";
 const UNSUPPORTED_DHCP_KEYS: &str =
-    "hostname send-hostname use-domains use-hostname use-mtu use-ntp use-routes";
+    "hostname send-hostname use-domains use-hostname use-mtu use-ntp";
 const UNSUPPORTED_ROUTE_KEYS: &str =
     "from mtu congestion-window advertised-receive-window advertised-mss";
 
 /// netplan's metric for routes from DHCP. The default of systemd-networkd is 1024.
 const NETPLAN_DHCP_METRIC: u32 = 100;
+
+/// The metric that replaces `use-routes: false`, so that the routes of every other NIC take precedence.
+const UNWANTED_ROUTES_METRIC: u32 = 65535;
 
 /// Matches `en…` and `eth…`. A plain `*` would also match the loopback interface and those of pods.
 const ANY_NIC: &str = "e*";
@@ -223,8 +226,20 @@ fn add_dhcp(entry: &YamlNode, nic: &mut Interface, reader: &mut Reader) -> Parse
         let Some(overrides) = optional(entry, key) else {
             continue;
         };
-        reader.check_keys(overrides, "route-metric use-dns", UNSUPPORTED_DHCP_KEYS)?;
-        let metric = reader.lenient(overrides, "route-metric", number);
+        reader.check_keys(
+            overrides,
+            "route-metric use-dns use-routes",
+            UNSUPPORTED_DHCP_KEYS,
+        )?;
+        let mut metric = reader.lenient(overrides, "route-metric", number);
+        if reader.lenient(overrides, "use-routes", boolean) == Some(false) {
+            metric = Some(UNWANTED_ROUTES_METRIC);
+            reader.warn(
+                overrides.place,
+                "use-routes: false keeps the routes from DHCP, but gives them the lowest priority",
+                "to have no such routes, use a static address",
+            );
+        }
         nic.dhcp_metric = nic.dhcp_metric.or(metric);
         if reader.lenient(overrides, "use-dns", boolean) != Some(false) {
             continue;

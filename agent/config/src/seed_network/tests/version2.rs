@@ -89,6 +89,17 @@ fn entries_have_the_meaning_of_the_equivalent_machine_config() {
 }
 
 #[test]
+fn nic_with_use_routes_false_never_has_the_preferred_default_route() {
+    let text = ethernets(
+        "ens3: {dhcp4: true, dhcp4-overrides: {use-routes: false}}, ens4: {dhcp4: true, dhcp4-overrides: {use-routes: true}}",
+    );
+    let nics = valid(&text).interfaces;
+    let metrics: Vec<_> = nics.iter().map(|nic| nic.dhcp_metric).collect();
+    assert_eq!(metrics, [Some(65535), Some(100)]);
+    assert_eq!(warnings(&text).matches("use-routes").count(), 1);
+}
+
+#[test]
 fn use_dns_false_replaces_the_servers_from_dhcp() {
     for use_dns in [true, false] {
         let keys = format!("dhcp4: true\n    dhcp4-overrides: {{use-dns: {use_dns}}}");
