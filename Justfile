@@ -52,7 +52,7 @@ check: setup
 # `check` and the default booted tests. CI runs this.
 [group('test')]
 test: setup
-    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces test-images booted
+    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces test-images bios booted
 
 # Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
@@ -435,6 +435,11 @@ test-binaries: nextest
 
 [private]
 test-images: media qemu (test-releases "0.0.1" "no-usr other-patch")
+
+# Checks that the disk image and the installer image tell a machine with a legacy BIOS that UEFI is required.
+[private]
+bios: media qemu
+    qemu-tests/bios.sh "{{ cache }}/current-image"
 
 [private]
 test-releases versions $FAULTY="": binaries

@@ -240,7 +240,7 @@ serial=$(keys_serial "$release_keys")
 level=${EXTENSION_LEVEL:-$( (echo "$base_key"; cat "$base/root/usr/share/machined/packages") | short_hash)}
 [[ $level =~ ^[0-9a-f]{16}$ ]] || die "invalid EXTENSION_LEVEL=$level: use 16 hexadecimal digits"
 # The image has its key in it, so this names no folder of the machine that builds.
-key=$( (echo "$base_key $version $floor $serial $level"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
+key=$( (echo "$base_key $version $floor $serial $level"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest build.sh disk.sh bios tree embedded initrd older
     awk -F/ '{ print $NF }' <<<"$older"
     cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"

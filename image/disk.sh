@@ -66,6 +66,7 @@ truncate -s $((1 + esp + 2 * (slot + tree) + 1))M "$out/disk.raw"
     place $tree $verity _empty "$(own_id verity)"
 } >"$out/table"
 sfdisk --quiet "$out/disk.raw" <"$out/table"
+"$here/bios/write.sh" "$out/disk.raw"
 # A disk that is installed has ids of its own where nothing is looked for by them: no two machines' first partitions are the same.
 sed -E '/^label-id/d; /name="(esp|_empty)"/s/, uuid=.*//' "$out/table" >"$out/boot/table"
 write() { dd if="$out/$1" of="$out/disk.raw" bs=1M seek="$2" conv=notrunc,sparse status=none; }

@@ -9,7 +9,7 @@ here=$(dirname "$(readlink -f "$0")")
 same_bytes
 image=$(readlink -f "$1")
 [ ! -d "$image/media" ] || { echo "$image/media"; exit; }
-need_packages python3-pefile dosfstools mtools xorriso cpio fdisk
+need_packages binutils python3-pefile dosfstools mtools xorriso cpio fdisk
 
 rm -rf "$image"/.media.*
 work=$(mktemp -d "$image/.media.XXXXXX")
@@ -45,8 +45,13 @@ mcopy -i "$work/esp" "$work/machined.cred" ::loader/credentials/
 mcopy -i "$work/esp" "$out/medium.efi" ::EFI/BOOT/BOOTX64.EFI
 mkdir "$work/iso"
 printf 'Boot a UEFI machine from this installer image, then run machinectl install.\n' >"$work/iso/README.TXT"
-touch -d @0 "$work/iso"{,/README.TXT}
+# A legacy BIOS runs BIOS.BIN from a CD, and the first sector from a USB stick. Both print that UEFI is required.
+truncate -s 2048 "$work/iso/BIOS.BIN"
+"$here/bios/write.sh" "$work/iso/BIOS.BIN"
+touch -d @0 "$work/iso"{,/README.TXT,/BIOS.BIN}
 quietly xorriso -as mkisofs -V MACHINED -o "$out/medium.iso" -append_partition 2 C12A7328-F81F-11D2-BA4B-00A0C93EC93B "$work/esp" \
-    -appended_part_as_gpt -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"
+    -appended_part_as_gpt -b BIOS.BIN -no-emul-boot -boot-load-size 4 \
+    -eltorito-alt-boot -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"
+"$here/bios/write.sh" "$out/medium.iso"
 mv -T "$out" "$image/media"
 echo "$image/media"
