@@ -49,9 +49,13 @@ printf 'Boot a UEFI machine from this installer image, then run machinectl insta
 truncate -s 2048 "$work/iso/BIOS.BIN"
 "$here/bios/write.sh" "$work/iso/BIOS.BIN"
 touch -d @0 "$work/iso"{,/README.TXT,/BIOS.BIN}
+# A CD's boot entry cannot state a size of 32 MiB or more, so UEFI firmware reads the EFI system partition up to the end of the ISO
+# volume. -partition_offset makes the volume include that partition.
 quietly xorriso -as mkisofs -V MACHINED -o "$out/medium.iso" -append_partition 2 C12A7328-F81F-11D2-BA4B-00A0C93EC93B "$work/esp" \
-    -appended_part_as_gpt -b BIOS.BIN -no-emul-boot -boot-load-size 4 \
+    -appended_part_as_gpt -partition_offset 16 -b BIOS.BIN -no-emul-boot -boot-load-size 4 \
     -eltorito-alt-boot -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"
+[ "$(isosize "$out/medium.iso")" -gt "$(stat -c %s "$work/esp")" ] ||
+    die "medium.iso would not boot from a CD: its ISO volume does not include the EFI system partition"
 "$here/bios/write.sh" "$out/medium.iso"
 mv -T "$out" "$image/media"
 echo "$image/media"
