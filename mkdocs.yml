@@ -58,6 +58,13 @@ nav:
           - operations/unattended-config.md
           - operations/air-gapped.md
           - operations/secure-boot.md
+      - Clouds:
+          - clouds/README.md
+          - clouds/hetzner.md
+          - clouds/aws.md
+          - clouds/openstack.md
+          - clouds/gcp.md
+          - clouds/azure.md
       - Configure:
           - operations/configs.md
           - operations/config-patches.md

@@ -9,7 +9,7 @@ LINK = re.compile(r"\[((?:[^\[\]`]|`[^`]*`)+)\]\((\.\./[^)\s]*)(?: \"[^\"]*\")?\
 
 def on_page_markdown(markdown: str, page: Any, **_: object) -> str:
     # A search should find the guide for a task before a reference or design page that mentions the task.
-    if not page.file.src_uri.startswith("operations/"):
+    if not page.file.src_uri.startswith(("operations/", "clouds/")):
         page.meta["search"] = {"boost": 0.01 if page.file.src_uri.endswith("-reference.md") else 0.3}
     return unlink_source_files(markdown, posixpath.dirname(page.file.src_uri))
 
