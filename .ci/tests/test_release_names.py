@@ -11,6 +11,7 @@ RENAMED = {
     "medium.efi": "medium-x86_64.efi",
     "machined-1.2.0.release": "machined-1.2.0-x86_64.release",
     "machined-1.2.0-image.tar.gz": "machined-1.2.0-x86_64-image.tar.gz",
+    "machined-1.2.0-gcp.tar.gz": "machined-1.2.0-x86_64-gcp.tar.gz",
     "machined-1.2.0-amd-gpu.extension": "machined-1.2.0-x86_64-amd-gpu.extension",
     "machinedctl-1.2.0.cdx.json": "machinedctl-1.2.0-x86_64.cdx.json",
 }

@@ -256,6 +256,27 @@ fn vmdk_image_matches_the_ova_and_boots_to_a_ready_node() -> anyhow::Result<()> 
 }
 
 #[test]
+fn azure_vhd_boots_to_a_ready_node() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("vhd")?;
+    let packed = downloaded(&format!("{NAME}.vhd.zst"))?;
+    let disk = fixture.file("disk.vhd");
+    run_program("zstd", &["-d", "--sparse", &packed, "-o", &disk])?;
+    let machine = fixture.boot_with_seed(&disk, "vpc", false)?;
+    fixture.bootstrap_and_finish(machine)
+}
+
+#[test]
+fn google_cloud_archive_boots_to_a_ready_node() -> anyhow::Result<()> {
+    let mut fixture = Fixture::new("gcp")?;
+    let archive = downloaded(&format!("{NAME}-gcp.tar.gz"))?;
+    let folder = path_string(fixture.test_dir.path());
+    run_program("tar", &["-C", &folder, "-xzf", &archive])?;
+    let disk = fixture.file("disk.raw");
+    let machine = fixture.boot_with_seed(&disk, "raw", true)?;
+    fixture.bootstrap_and_finish(machine)
+}
+
+#[test]
 fn iso_image_installs_from_a_usb_stick() -> anyhow::Result<()> {
     let mut fixture = Fixture::new("iso")?;
     let machine = fixture.install_and_boot("medium.iso")?;
