@@ -28,6 +28,7 @@ fn pages() -> Vec<PathBuf> {
         "",
         "docs",
         "docs/architecture",
+        "docs/clouds",
         "docs/operations",
         "docs/decisions",
         "image",
@@ -211,7 +212,7 @@ fn links_between_doc_pages_resolve() {
 fn index_and_site_navigation_list_every_page() {
     let index = std::fs::read_to_string(root().join("docs/README.md")).unwrap();
     let navigation = std::fs::read_to_string(root().join("mkdocs.yml")).unwrap();
-    for folder in ["", "operations/", "architecture/"] {
+    for folder in ["", "operations/", "architecture/", "clouds/"] {
         for page in pages_in(&format!("docs/{folder}")) {
             let name = format!("{folder}{}", page.file_name().unwrap().display());
             if name != "README.md" {
