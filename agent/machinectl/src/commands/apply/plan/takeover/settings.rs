@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use machine_config::MachineConfig;
+use machine_config::{Endpoint, MachineConfig};
 use machine_plan::render::{API_SERVER_PORT, LOAD_BALANCER_PORT};
 
 use super::{Blocker, BlockerKind, TakeoverSurvey, blocker, security};
@@ -30,6 +30,7 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
         found.extend(check_cluster(settings, live));
         found.extend(check_endpoint(takeover, live));
         found.extend(check_kube_proxy(takeover, live));
+        found.extend(check_virtual_ip_port(&settings.config, live));
     }
     found.extend(check_stored_data(takeover));
     let mut seen = BTreeSet::new();
@@ -249,6 +250,36 @@ fn check_kube_proxy(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Blo
             "kube-proxy reaches the Kubernetes API at {server}, which depends on the old machines"
         ),
         "set the server in the ConfigMap kube-system/kube-proxy to a load balancer or a virtual IP, and restart kube-proxy; do the same for the old kubelets and the pod network",
+    ))
+}
+
+/// With keepalived, clients often use an HAProxy on another port, which no new machine runs.
+fn check_virtual_ip_port(config: &MachineConfig, live: &LiveCluster) -> Option<Blocker> {
+    let virtual_ip = config.virtual_ip()?.address;
+    let endpoint = config.control_plane_endpoint();
+    let resolved = &live.endpoint_addresses;
+    let endpoint_is_virtual = resolved.is_empty() || resolved.contains(&virtual_ip);
+    let uses_other_port = |server: &Endpoint| {
+        let is_virtual = server.ip() == Some(virtual_ip)
+            || (endpoint_is_virtual && server.host() == endpoint.host());
+        is_virtual && server.port() != API_SERVER_PORT
+    };
+    let (client, port) = if uses_other_port(endpoint) {
+        ("cluster.controlPlaneEndpoint", endpoint.port())
+    } else {
+        let url = live.kube_proxy_server.as_deref()?;
+        let authority = url.trim_start_matches("https://").trim_end_matches('/');
+        let server = authority.parse::<Endpoint>().ok().filter(uses_other_port)?;
+        ("kube-proxy", server.port())
+    };
+    Some(blocker(
+        BlockerKind::TakeoverEndpoint,
+        format!(
+            "{client} uses port {port} of the virtual IP, but new control planes serve only port {API_SERVER_PORT}"
+        ),
+        format!(
+            "change the port to {API_SERVER_PORT} in the old kubelets' kubeconfigs, the ConfigMap kube-system/kube-proxy, the pod network and cluster.controlPlaneEndpoint, and restart these clients"
+        ),
     ))
 }
 

@@ -309,6 +309,25 @@ fn static_pod_that_announces_an_address_needs_a_virtual_ip() {
 }
 
 #[test]
+fn clients_of_a_virtual_ip_must_use_port_6443() {
+    for (endpoint, kube_proxy, virtual_ip, expected) in [
+        (6443, 6443, true, vec![]),
+        (8443, 8443, false, vec![]),
+        (8443, 6443, true, vec![TakeoverEndpoint]),
+        (6443, 8443, true, vec![TakeoverEndpoint]),
+    ] {
+        let mut text = CONFIG.replace("192.0.2.100", &format!("192.0.2.100:{endpoint}"));
+        if virtual_ip {
+            text.push_str("  virtualIP: 192.0.2.100\n");
+        }
+        let mut world = World::taking_over("c1");
+        world.takeover().settings.config = parse(&text);
+        world.live().kube_proxy_server = Some(format!("https://192.0.2.100:{kube_proxy}"));
+        assert_eq!(world.blockers(), expected, "{endpoint} {kube_proxy}");
+    }
+}
+
+#[test]
 fn second_voter_needs_confirmation() {
     let mut world = World::taking_over("c1");
     world.retire("c-old2 c-old3");
