@@ -171,6 +171,15 @@ fn check_cluster(settings: &TakeoverSettings, live: &LiveCluster) -> Vec<Blocker
 fn check_endpoint(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Blocker> {
     let settings = &takeover.settings;
     let endpoint = settings.config.control_plane_endpoint();
+    if endpoint.host() == "localhost" || endpoint.ip().is_some_and(|ip| ip.is_loopback()) {
+        return Some(blocker(
+            BlockerKind::TakeoverEndpoint,
+            format!(
+                "the endpoint {endpoint} is on loopback, so new machines cannot reach the cluster through it"
+            ),
+            "first move the old cluster's kubelets, kube-proxy and pod network to a load balancer or a virtual IP, and set cluster.controlPlaneEndpoint to it",
+        ));
+    }
     let owner = takeover
         .old_nodes()
         .filter_map(|node| settings.section.machine(&node.summary.name))

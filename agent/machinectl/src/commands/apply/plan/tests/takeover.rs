@@ -292,6 +292,14 @@ fn unreachable_cluster_is_never_bootstrapped() {
 }
 
 #[test]
+fn endpoint_on_loopback_blocks_without_kube_proxy() {
+    let mut world = World::taking_over("c1");
+    world.takeover().settings.config = parse(&CONFIG.replace("192.0.2.100", "127.0.0.1"));
+    world.live().kube_proxy_server = None;
+    assert_eq!(world.blockers(), [TakeoverEndpoint]);
+}
+
+#[test]
 fn unknown_machine_and_early_worker_are_refused() {
     assert_eq!(World::taking_over("w1").blockers(), [TakeoverMachines]);
     let mut world = World::taking_over("c1");
