@@ -84,6 +84,8 @@ pub(super) struct LiveNode {
     /// Whether the Node belongs to a machine that does not run machined.
     pub(super) is_old: bool,
     pub(super) is_verified: bool,
+    /// Whether the Node has a provider ID, which usually comes from a cloud controller manager.
+    pub(super) has_provider_id: bool,
     /// `None` on a worker.
     pub(super) api_server: Option<Result<ApiServer, Failure>>,
     /// The flags in an old control plane's mirror pods, by component.

@@ -139,6 +139,7 @@ pub(super) fn parse_node(object: &Value) -> LiveNode {
         },
         uid: text(&metadata["uid"]).to_owned(),
         addresses: node_addresses(object),
+        has_provider_id: !text(&object["spec"]["providerID"]).is_empty(),
         is_verified: metadata["annotations"][VERIFIED_ANNOTATION].is_string(),
         ..LiveNode::default()
     }

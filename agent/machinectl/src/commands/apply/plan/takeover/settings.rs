@@ -19,6 +19,9 @@ use crate::live::objects::minor_version;
 pub(super) const REIMPORT_HINT: &str =
     "import the cluster again, from the current files of one of its control planes";
 
+const CLOUD_PROVIDER_HINT: &str =
+    "set machine.cloudProvider to external for all new machines before they join";
+
 pub(super) const API_SERVER: &str = "kube-apiserver";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 
@@ -46,6 +49,7 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
             own.extend(check_etcd_overrides(takeover, node));
             for config in settings.other_configs.iter().chain([&settings.config]) {
                 own.extend(check_flags(config, node));
+                own.extend(check_cloud_provider(config, node));
                 own.extend(security::check(
                     config.api_server(),
                     node,
@@ -81,6 +85,11 @@ pub(super) fn warnings(takeover: &TakeoverSurvey) -> Vec<String> {
                 found.push(format!("{} has no mirror pod for {component}, so its flags were not compared with the cluster file", node.summary.name));
             }
         }
+    }
+    if !uses_cloud_provider(&takeover.settings.config)
+        && takeover.old_nodes().any(|node| node.has_provider_id)
+    {
+        found.push(format!("the old Nodes have provider IDs; if a cloud controller manager runs, {CLOUD_PROVIDER_HINT}"));
     }
     if let Ok(LiveCluster {
         endpoint_error: Some(failure),
@@ -376,6 +385,27 @@ fn check_listener(settings: &TakeoverSettings, node: &LiveNode) -> Option<Blocke
             BlockerKind::TakeoverEndpoint,
             format!("the API server listens only on {bound}, and not on its Node's address"),
             "remove --bind-address from the old API servers first",
+        )
+    })
+}
+
+fn uses_cloud_provider(config: &MachineConfig) -> bool {
+    let kubelet = config.kubelet();
+    kubelet.cloud_provider == machine_config::CloudProvider::External
+        || kubelet
+            .extra_args
+            .iter()
+            .any(|arg| arg.name == "cloud-provider")
+}
+
+/// kubelet requests initialization by the cloud controller manager only when it creates the Node.
+fn check_cloud_provider(config: &MachineConfig, node: &LiveNode) -> Option<Blocker> {
+    let provider = node.flag_values(CONTROLLER_MANAGER, "cloud-provider").pop();
+    (provider == Some("external") && !uses_cloud_provider(config)).then(|| {
+        blocker(
+            BlockerKind::TakeoverMachines,
+            "the cluster uses an external cloud provider, which would not initialize the new Nodes",
+            CLOUD_PROVIDER_HINT,
         )
     })
 }

@@ -495,6 +495,16 @@ fn old_api_server_must_listen_on_port_6443_of_its_node() {
 }
 
 #[test]
+fn external_cloud_provider_must_be_in_the_file() {
+    let mut world = World::taking_over("c1");
+    world.old_flag("cloud-provider", "external");
+    assert_eq!(world.blockers(), [TakeoverMachines]);
+    let text = CONFIG.replace("hostname: c1", "hostname: c1, cloudProvider: external");
+    world.takeover().settings.config = parse(&text);
+    assert_eq!(world.steps(), JOIN_C1);
+}
+
+#[test]
 fn file_must_not_weaken_the_defaults() {
     for weaker in [
         "extraArgs: {disable-admission-plugins: PodSecurity}",
