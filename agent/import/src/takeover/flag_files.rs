@@ -49,8 +49,19 @@ pub(super) fn provide_files(
     for flag in flags {
         let host_path = pod.host_path(&flag.value);
         let is_input = !is_output_path_arg(&flag.name)
-            && refers_to_missing_file(&flag.name, &flag.value, is_os_provided_or_generated_path);
-        if !is_input || (copy.read)(&host_path).is_err() {
+            && refers_to_missing_file(&flag.name, &flag.value, exists_on_new_machines);
+        if !is_input {
+            continue;
+        }
+        if (copy.read)(&host_path).is_err() {
+            // The argument import assumes that the OS image has every file below /usr.
+            if is_os_provided_or_generated_path(Path::new(&flag.value)) {
+                let error = ValueError::new(format!(
+                    "{host_path} belongs to the old machine's OS, and new machines may not have this file"
+                ));
+                let hint = format!("pass --file {host_path}=FILE");
+                state.record_error(&flag.item.origin, error.with_hint(hint));
+            }
             continue;
         }
         let mut embedder = FileEmbedder {
@@ -69,6 +80,11 @@ pub(super) fn provide_files(
             Err(error) => state.record_error(&flag.item.origin, error),
         }
     }
+}
+
+/// Excludes `/usr`, where operators add files such as private CAs on the old machines.
+fn exists_on_new_machines(path: &Path) -> bool {
+    !path.starts_with("/usr") && is_os_provided_or_generated_path(path)
 }
 
 struct FileEmbedder<'a> {
@@ -148,7 +164,7 @@ impl FileEmbedder<'_> {
                 changed |= self.embed_references(value, field, folder)?;
                 continue;
             };
-            if !is_os_provided_or_generated_path(&path) {
+            if !exists_on_new_machines(&path) {
                 let (name, text) = self.load(field, &path.to_string_lossy())?;
                 self.state.draft.set(
                     self.to.key("files").key(&name),

@@ -244,6 +244,22 @@ fn missing_api_server_file_fails_the_import() {
 }
 
 #[test]
+fn file_below_usr_must_be_supplied() {
+    let path = "/usr/share/ca-certificates/corp.crt";
+    let mut old = OldCluster::new("1.36.8");
+    old.add_api_server_flags(&[
+        "--oidc-issuer-url=https://id.example",
+        "--oidc-client-id=k",
+        &format!("--oidc-ca-file={path}"),
+    ]);
+    assert!(problems(old.import()).contains(&format!("--file {path}=FILE")));
+    let pem = old.files[&format!("{PKI}/ca.crt")].clone();
+    old.files.insert(path.to_owned(), pem);
+    let flags = args(&patch(&old.import().unwrap())["cluster"]["apiServer"]);
+    assert!(flags.contains(&"oidc-ca-file=/etc/kubernetes/files/corp.crt".to_owned()));
+}
+
+#[test]
 fn credentials_are_embedded_only_on_request() {
     let mut old = OldCluster::new("1.36.8");
     old.add_api_server_flags(&["--token-auth-file=/etc/kubernetes/tokens.csv"]);
