@@ -133,6 +133,30 @@ pub(super) fn import_component(
             "use machine.proxy for an HTTP proxy, or the equivalent flag in extraArgs",
         );
     }
+    for alias in list_at(&pod.spec, &["hostAliases"]) {
+        state.record_skipped(
+            &pod.origin_of("hostAliases", alias),
+            "the component on a new machine would not resolve these names to this address",
+            "add the entry to machine.network.hosts",
+        );
+    }
+    // With the host's network, the policies ClusterFirst and Default both use the host's DNS servers.
+    let policy = pod
+        .spec
+        .get("dnsPolicy")
+        .filter(|policy| matches!(policy.text(), Some("None" | "ClusterFirstWithHostNet")));
+    for (field, node) in [
+        ("dnsPolicy", policy),
+        ("dnsConfig", pod.spec.get("dnsConfig")),
+    ] {
+        if let Some(node) = node {
+            state.record_skipped(
+                &pod.origin_of(field, node),
+                "the component on a new machine uses that machine's DNS servers",
+                "add the names of OIDC issuers and webhooks to your DNS or to machine.network.hosts",
+            );
+        }
+    }
     let sidecars = list_at(&pod.spec, &["containers"]).iter().skip(1);
     for container in sidecars.chain(list_at(&pod.spec, &["initContainers"])) {
         state.record_skipped(

@@ -374,6 +374,30 @@ fn rejected_flag_fails_the_import_only_if_it_is_a_security_setting() {
 }
 
 #[test]
+fn name_resolution_settings_of_a_pod_are_reported() {
+    for (setting, expected) in [
+        (
+            "hostAliases: [{ip: 192.0.2.50, hostnames: [id.example]}]",
+            true,
+        ),
+        ("dnsPolicy: ClusterFirstWithHostNet", true),
+        ("dnsConfig: {nameservers: [192.0.2.53]}", true),
+        ("dnsPolicy: ClusterFirst", false),
+    ] {
+        let mut old = OldCluster::new("1.36.8");
+        let text = std::str::from_utf8(&old.manifests[0].bytes).unwrap();
+        let edited = text.replace("\nspec:\n", &format!("\nspec:\n  {setting}\n"));
+        old.manifests[0].bytes = edited.into_bytes();
+        let skipped = format!("{:?}", old.import().unwrap().skipped);
+        assert_eq!(
+            skipped.contains("machine.network.hosts"),
+            expected,
+            "{setting}"
+        );
+    }
+}
+
+#[test]
 fn kubelet_ca_in_another_directory_follows_the_cluster_ca() {
     let mut old = OldCluster::new("1.36.8");
     old.add_api_server_flags(&[
