@@ -13,6 +13,7 @@ mod security;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use machine_config::cluster_file::CLUSTER_KIND;
@@ -174,6 +175,11 @@ fn supported_version(text: &str) -> Result<KubernetesVersion, ValueError> {
 
 fn old_machines(live: &LiveCluster, state: &mut ImportState) -> Vec<Value> {
     let mut machines = Vec::new();
+    let virtual_ips = state.draft.values_at(&["cluster", "virtualIP", "address"]);
+    let mut owners: BTreeMap<IpAddr, String> = virtual_ips
+        .filter_map(|value| value.as_str()?.parse().ok())
+        .map(|address| (address, "the virtual IP".to_owned()))
+        .collect();
     for node in &live.nodes {
         let name = node["metadata"]["name"].as_str().unwrap_or_default();
         let Some(address) = internal_ip(node) else {
@@ -183,6 +189,14 @@ fn old_machines(live: &LiveCluster, state: &mut ImportState) -> Vec<Value> {
             state.record_error(&LIVE, error.with_hint(hint));
             continue;
         };
+        if let Some(owner) = owners.insert(address, format!("the address of the Node {name}")) {
+            let error = ValueError::new(format!(
+                "the Node {name} reports the internal IP {address}, which is {owner}"
+            ));
+            let hint = "set kubelet's --node-ip to the machine's own address, and restart kubelet";
+            state.record_error(&LIVE, error.with_hint(hint));
+            continue;
+        }
         let role = if is_control_plane(node) {
             Role::ControlPlane
         } else {

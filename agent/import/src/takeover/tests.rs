@@ -244,6 +244,19 @@ fn missing_api_server_file_fails_the_import() {
 }
 
 #[test]
+fn node_must_report_an_address_of_its_own() {
+    let mut old = OldCluster::new("1.36.8");
+    old.options.virtual_ip = Some("192.0.2.11".to_owned());
+    assert!(problems(old.import()).contains("192.0.2.11, which is the virtual IP"));
+
+    let mut old = OldCluster::new("1.36.8");
+    let mut twin = old.live.nodes[0].clone();
+    twin["metadata"]["name"] = "cp2".into();
+    old.live.nodes.push(twin);
+    assert!(problems(old.import()).contains("which is the address of the Node cp1"));
+}
+
+#[test]
 fn file_below_usr_must_be_supplied() {
     let path = "/usr/share/ca-certificates/corp.crt";
     let mut old = OldCluster::new("1.36.8");

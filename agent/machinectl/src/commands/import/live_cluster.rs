@@ -92,19 +92,25 @@ async fn query_etcd_version(
     secrets: &ClusterSecrets,
 ) -> Result<String, Failure> {
     let etcd = EtcdClient::from_secrets(secrets)?;
-    let mut failure = Failure::refused(
-        "no Node has an internal IP address and the label node-role.kubernetes.io/control-plane",
-    )
-    .with_next_step("add the label to the Nodes of the control planes");
+    let mut failures = Vec::new();
     for address in live.control_plane_addresses() {
         let url = https_url(address, ETCD_CLIENT_PORT);
         crate::tell!("reading the etcd version from {url}");
         match etcd.status(&url).await {
             Ok(status) => return Ok(status.version),
-            Err(error) => failure = error.with_next_step("check that the etcd CA belongs to this cluster and that this computer can reach port 2379, or pass --etcd-version"),
+            Err(failure) => failures.push(failure),
         }
     }
-    Err(failure)
+    let Some(first) = failures.first() else {
+        return Err(Failure::refused(
+            "no Node has an internal IP address and the label node-role.kubernetes.io/control-plane",
+        )
+        .with_next_step("add the label to the Nodes of the control planes"));
+    };
+    // A member that is down must not hide another member's refusal of the imported CA.
+    let messages: Vec<_> = failures.iter().map(|one| one.message.as_str()).collect();
+    Err(Failure::new(first.kind, messages.join("; "))
+        .with_next_step("check that the etcd CA belongs to this cluster and that this computer can reach port 2379, or pass --etcd-version"))
 }
 
 #[cfg(test)]
