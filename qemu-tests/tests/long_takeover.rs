@@ -32,7 +32,7 @@ const MIRROR: &str = "http://192.0.2.1:5000/v2/k8s";
 
 static FORWARD_TO_NEW_MACHINE: AtomicBool = AtomicBool::new(false);
 
-const APPLY: &str = "apply --yes --wait-for-machines=20m --allow-two-voters";
+const APPLY: &str = "apply --yes --wait-for-machines=20m --timeout=40m --allow-two-voters";
 
 #[test]
 fn dns_and_services_work_during_and_after_a_takeover() -> anyhow::Result<()> {
@@ -178,7 +178,8 @@ impl Operator<'_> {
     }
 
     fn retire(&self, mut old: Machine) -> anyhow::Result<()> {
-        let retire = "takeover retire old1 --yes --removed-from-load-balancer";
+        // The controller manager's lease and grace period pass slowly on an emulated machine's clock.
+        let retire = "takeover retire old1 --yes --removed-from-load-balancer --timeout 40m";
         let run_until = |request: &str| {
             let command = self.with_file(&format!("{retire} --no-wait"));
             let output = machinectl_fails(self.0, &words(&command), 1200)?;
