@@ -75,7 +75,7 @@ fn validate_rejects_scripts_netplan_templates_and_talhelper_files_naming_the_typ
     for (text, what) in [
         ("#!/bin/bash\napt-get update\n", "is a script"),
         (
-            "version: 2\nethernets: {eth0: {dhcp4: true}}\n",
+            "network: {version: 2, wifis: {wlan0: {dhcp4: true}}}\n",
             "is a netplan or cloud-init network config",
         ),
         (

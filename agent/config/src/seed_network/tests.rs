@@ -120,7 +120,7 @@ fn invalid_network_config_value_is_rejected_with_line_and_column() {
         ("type: static", "type: statik", "7:15 unknown subnet type"),
         ("'192.0.2.11'", "192.0.2.311", "8:18 invalid IP address"),
         ("255.255.255.0", "255.0.255.0", "9:18 invalid netmask"),
-        ("address", "adress", "address is missing"),
+        (" address", " adress", "address is missing"),
     ] {
         let text = PROXMOX.replacen(old, new, 1);
         let error = parse_cloud_init_network_config(text.as_bytes())

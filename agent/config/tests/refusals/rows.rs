@@ -430,6 +430,17 @@ pub const ROWS: &[Row] = &[
         )],
     },
     Row {
+        settings: &["machine.cloudProvider"],
+        component: "kubelet",
+        immediately: VALIDATED,
+        after_boot: SAME,
+        when_removed: "kubelet's flags are reverted immediately; the Node keeps its provider ID",
+        tests: &[(
+            "agent/plan/src/render/platform.rs",
+            "kubelet_gets_the_provider_id_or_the_zone_and_the_config_overrides_both",
+        )],
+    },
+    Row {
         settings: &["cluster.proxy"],
         component: "kube-proxy",
         immediately: "a config with values of the wrong type or unknown feature gates is rejected. Any other \

@@ -22,6 +22,7 @@ mod settings;
 
 /// Config documents that together use every setting.
 const DOCUMENTS: &[&str] = &[
+    include_str!("../../../../../config/tests/documents/accepted/cloud.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/company.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/control-planes.yaml"),
     include_str!("../../../../../config/tests/documents/accepted/disks.yaml"),

@@ -532,11 +532,19 @@ fn files_that_talos_always_sets_do_not_block() {
 #[test]
 fn second_etcd_must_be_in_the_file_and_outside_the_cluster() {
     for (host, expected) in [(50, vec![]), (1, vec![TakeoverEtcd])] {
-        let value = format!("/events#https://192.0.2.{host}:2383");
-        let old = format!("etcd-servers-overrides={value}");
-        let fields = format!("extraArgs: {{etcd-servers-overrides: '{value}'}}");
-        assert_eq!(api_server_blockers(&old, &fields), expected);
-        assert!(api_server_blockers(&old, "").contains(&TakeoverEtcd));
+        let (flag, value) = (
+            "etcd-servers-overrides",
+            format!("/events#https://192.0.2.{host}:2383"),
+        );
+        let mut world = World::taking_over("c1");
+        for node in &mut world.live().nodes {
+            let flags = node.flags.get_mut("kube-apiserver").unwrap();
+            flags.push((flag.to_owned(), value.clone()));
+        }
+        assert!(world.blockers().contains(&TakeoverEtcd));
+        let text = format!("{CONFIG}  apiServer: {{extraArgs: {{{flag}: '{value}'}}}}\n");
+        world.takeover().settings.config = parse(&text);
+        assert_eq!(world.blockers(), expected);
     }
 }
 
