@@ -1,5 +1,6 @@
 //! The value types of a validated config. Types that are parsed from text reject invalid input.
 
+mod architecture;
 mod backup;
 mod component;
 mod component_kind;
@@ -27,6 +28,7 @@ mod takeover;
 mod version;
 mod virtual_ip;
 
+pub use architecture::Architecture;
 pub use backup::{EtcdBackupSettings, S3BackupStore};
 pub use component::{
     Arg, COMPONENT_FILES_DIR, ComponentSettings, HostVolume, NetworkAddon, PathType,
