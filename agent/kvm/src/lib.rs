@@ -6,6 +6,10 @@
 //!
 //! Only failures are cached. A successful test boot takes under two seconds, and also measures the
 //! host's speed.
+//!
+//! Both users also select their QEMU binary with [`is_arm64_kernel`].
+
+mod kernel;
 
 use std::fs::Metadata;
 use std::io::Write;
@@ -13,6 +17,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+
+pub use kernel::is_arm64_kernel;
 
 /// How long to wait for a test boot under KVM. With working KVM, a kernel without a disk exits
 /// within a second or two.

@@ -168,6 +168,32 @@ fn cluster_stop_powers_off_all_machines_unless_one_is_named() {
     assert_eq!(states(), (0, 2));
 }
 
+#[test]
+fn arm64_kernel_selects_the_arm64_emulator_and_rules_out_encryption() {
+    let home = tempfile::tempdir().unwrap();
+    let image = home.path().join("image");
+    std::fs::create_dir(&image).unwrap();
+    for part in ["initrd", "disk.raw", "cmdline"] {
+        std::fs::write(image.join(part), "").unwrap();
+    }
+    let kernel = [b"MZ".as_slice(), &[0; 58], b"\x40\0\0\0PE\0\0\x64\xaa"].concat();
+    std::fs::write(image.join("vmlinuz"), kernel).unwrap();
+
+    let encrypted = "cluster create --image image --firmware --encrypt";
+    let (code, _, err) = run(home.path(), encrypted);
+    assert!(
+        code == 2 && err.contains("no TPM that the arm64 image supports"),
+        "{err}"
+    );
+    // The test's PATH has no QEMU.
+    let (code, _, err) = run(home.path(), "cluster create --image image");
+    assert!(
+        code == 1 && err.contains("cannot run qemu-system-aarch64"),
+        "{err}"
+    );
+    assert!(err.contains("apt install qemu-system-arm"), "{err}");
+}
+
 /// A stopped cluster that boots through firmware. Its QEMU is a script that records its arguments and exits with `qemu_exit_code`.
 fn firmware_cluster(qemu_exit_code: u8) -> InterruptedCluster {
     use std::os::unix::fs::PermissionsExt;

@@ -4,6 +4,7 @@
 //! `destroy` can clean up after an interrupted `create`.
 
 mod create;
+mod emulator;
 mod forwarded;
 mod image;
 mod manage;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use machine_pki::Secret;
 use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 
+use super::emulator::Emulator;
 use super::image::{self, NodeImageDirectory};
 use super::plan;
 use super::probe::{self, MeasuredVmSpeed};
@@ -98,7 +99,7 @@ pub(super) async fn create_or_resume(
     // Without KVM, start one machine at a time. Emulated machines compete for CPU, and services
     // that start too slowly time out and restart, so this is faster overall.
     let machines = cluster.state.machines.as_slice();
-    let batch_size = if speed.kvm { machines.len() } else { 1 };
+    let batch_size = if speed.accelerated { machines.len() } else { 1 };
     for batch in machines.chunks(batch_size.max(1)) {
         for machine in batch {
             let vm_files = cluster.vm_files(machine);
@@ -142,11 +143,11 @@ async fn prepare_cluster(
     args: &CreateClusterArgs,
     progress: &mut ProgressPrinter,
 ) -> Result<LocalClusterStateAndConfigs, Failure> {
-    if args.encrypt {
-        super::tpm::require_swtpm().await?;
-    }
     let image = image::fetch_and_unpack_if_needed(&args.image, args.image_digest.as_deref())?;
     let image = NodeImageDirectory::open(&image)?;
+    if args.encrypt {
+        super::tpm::require_tpm(image.emulator).await?;
+    }
     let version = image.select_kubernetes_version(args.kubernetes_version.as_deref())?;
     let state = plan::new_local_cluster_state(args)?;
     progress.print_if_changed(
@@ -156,7 +157,7 @@ async fn prepare_cluster(
     let probing = progress
         .run_with_still_waiting_messages("the speed test", probe::measure_host_speed(&image));
     let speed = probing.await?;
-    progress.print_if_changed("speed", &describe_speed(speed));
+    progress.print_if_changed("speed", &describe_speed(speed, image.emulator));
     let state = LocalCluster {
         boots: Some(VmBootSettings {
             image: image.folder().to_owned(),
@@ -168,11 +169,20 @@ async fn prepare_cluster(
     setup::create_secrets_configs_and_context(state, args, &version, speed, folder)
 }
 
-fn describe_speed(speed: MeasuredVmSpeed) -> String {
-    let how = if speed.kvm {
-        "the local cluster's virtual machines run with KVM acceleration"
-    } else {
-        "KVM is unavailable, so machines are emulated"
+fn describe_speed(speed: MeasuredVmSpeed, emulator: Emulator) -> String {
+    let how = match emulator.accelerator {
+        Some(accelerator) if speed.accelerated => format!(
+            "the local cluster's virtual machines run with {} acceleration",
+            accelerator.name()
+        ),
+        Some(accelerator) => format!(
+            "{} is unavailable, so machines are emulated",
+            accelerator.name()
+        ),
+        None => format!(
+            "the image is for {}, which is not this host's architecture, so machines are emulated",
+            emulator.architecture
+        ),
     };
     format!(
         "{how}; the local cluster's timeouts are {:.0} times as long as on typical hardware",

@@ -4,8 +4,9 @@ mod archive;
 
 use std::path::{Path, PathBuf};
 
-use machine_config::KubernetesVersion;
+use machine_config::{Architecture, KubernetesVersion};
 
+use super::emulator::Emulator;
 use crate::failure::Failure;
 use crate::files;
 
@@ -17,6 +18,8 @@ pub(super) struct NodeImageDirectory {
     folder: PathBuf,
     /// The kernel command line, from the image's `cmdline` file.
     pub(super) kernel_cmdline: String,
+    /// The QEMU settings for the architecture of the image's kernel.
+    pub(super) emulator: Emulator,
 }
 
 impl NodeImageDirectory {
@@ -37,9 +40,18 @@ impl NodeImageDirectory {
             }
         }
         let arguments = files::read_text(&folder.join("cmdline"))?.trim().to_owned();
+        let architecture = match machine_kvm::is_arm64_kernel(&folder.join("vmlinuz")) {
+            Ok(true) => Architecture::Arm64,
+            Ok(false) => Architecture::X86_64,
+            Err(error) => {
+                let reason = files::describe_io_error(&error);
+                return Err(unusable(format!("cannot read vmlinuz: {reason}")));
+            }
+        };
         Ok(Self {
             folder,
             kernel_cmdline: arguments,
+            emulator: Emulator::for_this_host(architecture),
         })
     }
 

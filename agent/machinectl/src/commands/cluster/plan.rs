@@ -203,7 +203,7 @@ fn flags_to_disable(
     version: &str,
     speed: MeasuredVmSpeed,
 ) -> Vec<(&'static str, &'static str)> {
-    if speed.kvm {
+    if speed.accelerated {
         return Vec::new();
     }
     let mut all = Vec::new();
@@ -224,7 +224,7 @@ fn flags_to_disable(
 fn emulated_start_timeout(state: &LocalCluster, speed: MeasuredVmSpeed) -> Option<u64> {
     let machines = u64::try_from(state.machines.len()).unwrap_or(1);
     let seconds = speed.scaled_timeout(240 * machines).as_secs();
-    (!speed.kvm).then(|| seconds.clamp(240, 3600))
+    (!speed.accelerated).then(|| seconds.clamp(240, 3600))
 }
 
 /// Adapts a generated config to this virtual machine: its NICs, disabled flags and longer timeouts.
@@ -299,7 +299,10 @@ mod tests {
 
     #[test]
     fn without_kvm_single_control_plane_leader_election_and_old_api_fairness_are_disabled() {
-        let speed = |kvm| MeasuredVmSpeed { kvm, factor: 1.0 };
+        let speed = |accelerated| MeasuredVmSpeed {
+            accelerated,
+            factor: 1.0,
+        };
         let (one, three) = (args(1, 0), args(3, 0));
         let fairness = ("apiServer", "enable-priority-and-fairness");
         assert_eq!(flags_to_disable(&one, "v1.20.2", speed(false)).len(), 3);
@@ -315,7 +318,7 @@ mod tests {
     fn generated_config_of_every_local_machine_is_valid() {
         let text = generate::generate_secrets_yaml(std::time::SystemTime::now()).unwrap();
         let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).unwrap();
-        for (control_planes, workers, kvm) in [
+        for (control_planes, workers, accelerated) in [
             (1, 0, true),
             (1, 0, false),
             (1, 2, true),
@@ -326,7 +329,10 @@ mod tests {
             let args = args(control_planes, workers);
             let count = usize::from(control_planes + workers);
             let state = new_local_cluster_state(&args).unwrap();
-            let speed = MeasuredVmSpeed { kvm, factor: 1.0 };
+            let speed = MeasuredVmSpeed {
+                accelerated,
+                factor: 1.0,
+            };
             let newest = KubernetesVersion::NEWEST.to_string();
             let documents = generate_configs(&state, &secrets, &args, &newest, speed).unwrap();
             assert_eq!(documents.len(), count);
@@ -339,14 +345,14 @@ mod tests {
                 let control_plane = bundle.config.role().is_control_plane();
                 assert_eq!(control_plane, machine.name.starts_with("cp"));
                 let emulated = MeasuredVmSpeed {
-                    kvm: false,
+                    accelerated: false,
                     ..speed
                 };
                 for (component, name) in flags_to_disable(&args, &newest, emulated) {
                     let no = json!({ "name": name, "value": "false" });
                     let given = config["cluster"][component]["extraArgs"].as_array();
                     let disabled = given.is_some_and(|given| given.contains(&no));
-                    assert_eq!(disabled, !kvm && control_plane, "{component}");
+                    assert_eq!(disabled, !accelerated && control_plane, "{component}");
                 }
                 assert_eq!(
                     bundle.config.network().interfaces.len(),

@@ -11,8 +11,8 @@ use machine_kvm::KvmFailureCache;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
+use super::emulator::Accelerator;
 use super::image::NodeImageDirectory;
-use super::vm;
 use crate::failure::Failure;
 
 /// The timeout for the test boot under emulation (QEMU's TCG), allowing for a busy host.
@@ -20,18 +20,13 @@ const EMULATED_PROBE_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long the test boot takes on typical hardware, in seconds.
 const NOMINAL_BOOT_SECONDS: f64 = 1.5;
 
-/// The QEMU CPU model for emulated machines. It omits AVX, with which Go takes code paths that are
-/// slow to emulate. The listed features speed up hashing and encryption; an older QEMU ignores
-/// those it does not support.
-const EMULATED_CPU_MODEL: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,+bmi1,\
-    +bmi2,+movbe,+abm,+rdrand,+rdseed";
-
-/// The measured speed of virtual machines on this host, and whether they use KVM.
+/// The measured speed of virtual machines on this host, and whether they are accelerated.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct MeasuredVmSpeed {
-    /// Whether machines run with KVM acceleration rather than software emulation.
-    pub(super) kvm: bool,
+    /// Whether machines run with KVM or HVF rather than software emulation.
+    #[serde(rename = "kvm")]
+    pub(super) accelerated: bool,
     /// How many times slower this host is than typical hardware. Timeouts are multiplied by this.
     pub(super) factor: f64,
 }
@@ -42,65 +37,45 @@ impl MeasuredVmSpeed {
         Duration::from_secs(seconds).mul_f64(self.factor)
     }
 
-    /// Returns QEMU's accelerator and CPU arguments. An emulated machine gets a virtual clock of
-    /// one nanosecond per instruction (docs/decisions/0016), so a busy host causes no timeouts in
-    /// the guest.
-    pub(super) fn qemu_accel_and_cpu_arguments(self) -> &'static [&'static str] {
-        if self.kvm {
-            &["-accel", "kvm", "-cpu", "host"]
-        } else {
-            &[
-                "-accel",
-                "tcg,thread=single",
-                "-icount",
-                "shift=0,sleep=on,align=off",
-                "-cpu",
-                EMULATED_CPU_MODEL,
-            ]
-        }
-    }
-
     /// Returns the default number of CPUs per machine. Emulated CPUs share one thread, so a second
     /// would only add overhead.
     pub(super) fn default_cpus(self) -> u8 {
-        if self.kvm { 2 } else { 1 }
+        if self.accelerated { 2 } else { 1 }
     }
 
-    fn from_boot_time(kvm: bool, boot_time: Duration) -> Self {
+    fn from_boot_time(accelerated: bool, boot_time: Duration) -> Self {
         // Emulation slows user programs down more than the kernel's boot time suggests.
-        let min_factor = if kvm { 1.0 } else { 5.0 };
+        let min_factor = if accelerated { 1.0 } else { 5.0 };
         Self {
-            kvm,
+            accelerated,
             factor: (boot_time.as_secs_f64() / NOMINAL_BOOT_SECONDS).clamp(min_factor, 40.0),
         }
     }
 }
 
-/// Measures the host's speed by booting only the image's kernel: with KVM if that works, otherwise
-/// emulated.
+/// Measures the host's speed by booting only the image's kernel: with the host's accelerator if that
+/// works, otherwise emulated.
 pub(super) async fn measure_host_speed(
     image: &NodeImageDirectory,
 ) -> Result<MeasuredVmSpeed, Failure> {
-    let kvm_cache = KvmFailureCache::for_qemu_binary(vm::QEMU_BINARY);
+    let emulator = image.emulator;
+    let kvm_cache = KvmFailureCache::for_qemu_binary(&emulator.binary())
+        .filter(|_| emulator.accelerator == Some(Accelerator::Kvm));
     let kvm_known_broken = kvm_cache
         .as_ref()
         .is_some_and(KvmFailureCache::is_known_broken);
-    if Path::new("/dev/kvm").exists() && !kvm_known_broken {
-        let speed = MeasuredVmSpeed {
-            kvm: true,
-            factor: 1.0,
-        };
-        if let Some(boot_time) =
-            time_kernel_boot(image, speed, machine_kvm::KVM_PROBE_TIMEOUT).await?
-        {
-            return Ok(MeasuredVmSpeed::from_boot_time(true, boot_time));
-        }
-    }
-    let speed = MeasuredVmSpeed {
-        kvm: false,
-        factor: 1.0,
+    let may_accelerate = match emulator.accelerator {
+        Some(Accelerator::Kvm) => Path::new("/dev/kvm").exists() && !kvm_known_broken,
+        Some(Accelerator::Hvf) => true,
+        None => false,
     };
-    match time_kernel_boot(image, speed, EMULATED_PROBE_TIMEOUT).await? {
+    if may_accelerate
+        && let Some(boot_time) =
+            time_kernel_boot(image, true, machine_kvm::KVM_PROBE_TIMEOUT).await?
+    {
+        return Ok(MeasuredVmSpeed::from_boot_time(true, boot_time));
+    }
+    match time_kernel_boot(image, false, EMULATED_PROBE_TIMEOUT).await? {
         Some(boot_time) => {
             if let Some(kvm_cache) = kvm_cache.filter(|_| !kvm_known_broken) {
                 kvm_cache.record_failure(boot_time);
@@ -120,21 +95,22 @@ pub(super) async fn measure_host_speed(
 /// system. Returns `None` if it does not get that far.
 async fn time_kernel_boot(
     image: &NodeImageDirectory,
-    speed: MeasuredVmSpeed,
+    accelerated: bool,
     timeout: Duration,
 ) -> Result<Option<Duration>, Failure> {
     let started = Instant::now();
-    let mut command = Command::new(vm::QEMU_BINARY);
+    let (emulator, binary) = (image.emulator, image.emulator.binary());
+    let mut command = Command::new(&binary);
     command
         .args([
             "-machine",
-            "q35",
+            emulator.machine_type(),
             "-m",
             "512",
             "-nodefaults",
             "-no-user-config",
         ])
-        .args(speed.qemu_accel_and_cpu_arguments())
+        .args(emulator.accel_and_cpu_arguments(accelerated))
         .args([
             "-display",
             "none",
@@ -144,7 +120,7 @@ async fn time_kernel_boot(
             "-append",
         ])
         // `panic=-1` reboots immediately on a panic, which makes QEMU exit.
-        .arg("console=ttyS0 panic=-1")
+        .arg(format!("console={} panic=-1", emulator.serial_console()))
         .arg("-kernel")
         .arg(image.file_path("vmlinuz"))
         .stdin(Stdio::null())
@@ -152,7 +128,7 @@ async fn time_kernel_boot(
         .kill_on_drop(true);
     match tokio::time::timeout(timeout, command.output()).await {
         Err(_) => Ok(None),
-        Ok(Err(error)) => Err(vm::qemu_spawn_error(vm::QEMU_BINARY, &error)),
+        Ok(Err(error)) => Err(emulator.spawn_error(&binary, &error)),
         Ok(Ok(output)) => {
             let panicked = String::from_utf8_lossy(&output.stdout).contains("Kernel panic");
             Ok((output.status.success() && panicked).then(|| started.elapsed()))
@@ -163,6 +139,14 @@ async fn time_kernel_boot(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn speed_keeps_the_field_names_that_earlier_releases_stored() {
+        let stored = r#"{"kvm":true,"factor":1.5}"#;
+        let speed: MeasuredVmSpeed = serde_json::from_str(stored).unwrap();
+        assert!(speed.accelerated);
+        assert_eq!(serde_json::to_string(&speed).unwrap(), stored);
+    }
 
     #[test]
     fn deadlines_scale_up_on_slow_hosts_and_never_shrink() {

@@ -35,7 +35,7 @@ pub(super) struct VmBootSettings {
     pub(super) image: PathBuf,
     /// The virtual hardware of each machine.
     pub(super) size: VmHardware,
-    /// The host's measured speed, and whether KVM is used.
+    /// The host's measured speed, and whether the machines are accelerated.
     pub(super) speed: MeasuredVmSpeed,
 }
 

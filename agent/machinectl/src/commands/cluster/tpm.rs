@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
+use super::emulator::Emulator;
 use super::process;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
@@ -142,8 +143,15 @@ impl<'a> EmulatedTpm<'a> {
     }
 }
 
-/// Fails unless swtpm can be run. A machine with encrypted disks cannot do without it.
-pub(super) async fn require_swtpm() -> Result<(), Failure> {
+/// Fails unless the machines can get a TPM. A machine with encrypted disks cannot do without one.
+pub(super) async fn require_tpm(emulator: Emulator) -> Result<(), Failure> {
+    if !emulator.supports_tpm() {
+        return Err(Failure::usage(format!(
+            "cannot create machines with encrypted disks: QEMU has no TPM that the {} image supports",
+            emulator.architecture
+        ))
+        .with_next_step("omit --encrypt, or use an x86-64 image"));
+    }
     let found = Command::new("swtpm").arg("--version").output().await;
     found.map(drop).map_err(|_| {
         Failure::failed(format!(

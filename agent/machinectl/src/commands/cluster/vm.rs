@@ -4,10 +4,12 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use machine_config::Architecture;
 use machine_pki::Secret;
 use rustix::process::Pid;
 use tokio::process::Command;
 
+use super::emulator::{Emulator, UefiFirmware};
 use super::image::NodeImageDirectory;
 use super::probe::MeasuredVmSpeed;
 use super::process;
@@ -16,30 +18,6 @@ use super::tpm::EmulatedTpm;
 use crate::args::VmHardware;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-
-/// The QEMU binary. The node image is built for x86-64.
-pub(super) const QEMU_BINARY: &str = "qemu-system-x86_64";
-
-/// The paths at which distributions install UEFI firmware for QEMU, as pairs of the firmware code
-/// and its initial variable store.
-const UEFI_FIRMWARE_PATHS: [(&str, &str); 4] = [
-    (
-        "/usr/share/OVMF/OVMF_CODE_4M.fd",
-        "/usr/share/OVMF/OVMF_VARS_4M.fd",
-    ),
-    (
-        "/usr/share/edk2/ovmf/OVMF_CODE.fd",
-        "/usr/share/edk2/ovmf/OVMF_VARS.fd",
-    ),
-    (
-        "/usr/share/edk2/x64/OVMF_CODE.4m.fd",
-        "/usr/share/edk2/x64/OVMF_VARS.4m.fd",
-    ),
-    (
-        "/opt/homebrew/share/qemu/edk2-x86_64-code.fd",
-        "/opt/homebrew/share/qemu/edk2-i386-vars.fd",
-    ),
-];
 
 /// The paths of one virtual machine's files, such as its disk, PID file and console log.
 #[derive(Clone, Debug)]
@@ -117,25 +95,15 @@ impl VmFiles {
     }
 }
 
-/// Builds the error for a QEMU binary that could not be run, with an install hint if it is missing.
-pub(super) fn qemu_spawn_error(program: &str, error: &std::io::Error) -> Failure {
-    let failure = Failure::failed(format!(
-        "cannot run {program}: {}",
-        files::describe_io_error(error)
-    ));
-    match error.kind() {
-        std::io::ErrorKind::NotFound => failure.with_next_step(
-            "install QEMU: apt install qemu-system-x86 qemu-utils, or brew install qemu",
-        ),
-        _ => failure,
-    }
-}
-
-async fn run_to_success(mut command: Command, program: &str) -> Result<(), Failure> {
+async fn run_to_success(
+    mut command: Command,
+    program: &str,
+    emulator: Emulator,
+) -> Result<(), Failure> {
     let output = command
         .output()
         .await
-        .map_err(|error| qemu_spawn_error(program, &error))?;
+        .map_err(|error| emulator.spawn_error(program, &error))?;
     if output.status.success() {
         return Ok(());
     }
@@ -147,7 +115,7 @@ async fn run_to_success(mut command: Command, program: &str) -> Result<(), Failu
 pub(super) struct SharedVmOptions<'a> {
     /// The node image that the machines boot.
     pub(super) image: &'a NodeImageDirectory,
-    /// The host's speed, and whether KVM is used.
+    /// The host's speed, and whether the machines are accelerated.
     pub(super) speed: MeasuredVmSpeed,
     /// The virtual hardware of each machine.
     pub(super) size: &'a VmHardware,
@@ -168,9 +136,9 @@ pub(super) async fn create_disk_and_boot_files(
         .arg(options.image.file_path("disk.raw"))
         .arg(&disk)
         .arg(format!("{}G", options.size.disk));
-    run_to_success(command, "qemu-img").await?;
+    run_to_success(command, "qemu-img", options.image.emulator).await?;
     if options.size.firmware {
-        let (_, variables) = find_uefi_firmware()?;
+        let variables = options.image.emulator.find_firmware()?.variables;
         let template = std::fs::read(variables).map_err(|error| {
             Failure::failed(format!(
                 "cannot read the UEFI variable store template {variables}: {}",
@@ -193,33 +161,25 @@ pub(super) async fn create_disk_and_boot_files(
     )
 }
 
-fn find_uefi_firmware() -> Result<(&'static str, &'static str), Failure> {
-    let is_installed = |(code, variables): &(&str, &str)| {
-        Path::new(code).is_file() && Path::new(variables).is_file()
-    };
-    UEFI_FIRMWARE_PATHS.into_iter().find(is_installed).ok_or_else(|| {
-        Failure::failed("no UEFI firmware for QEMU is installed on this host")
-            .with_next_step("install the firmware with apt install ovmf or dnf install edk2-ovmf, or omit --firmware")
-    })
-}
-
 /// Starts the machine's QEMU process in the background.
 pub(super) async fn start(
     vm_files: &VmFiles,
     machine: &VirtualMachine,
     options: &SharedVmOptions<'_>,
 ) -> Result<(), Failure> {
-    let mut command = Command::new(QEMU_BINARY);
+    let emulator = options.image.emulator;
+    let binary = emulator.binary();
+    let mut command = Command::new(&binary);
     // A socket path is limited to 107 bytes, so use paths relative to the cluster's directory.
-    command
-        .current_dir(&vm_files.folder)
-        .args(options.speed.qemu_accel_and_cpu_arguments());
+    command.current_dir(&vm_files.folder);
     command.args(machine_arguments(vm_files, machine, options));
-    command.args(boot_arguments(vm_files, options)?);
-    if options.size.firmware {
+    command.args(boot_arguments(vm_files, options, || {
+        emulator.find_firmware()
+    })?);
+    if options.size.firmware && emulator.supports_tpm() {
         command.args(vm_files.tpm().start().await?);
     }
-    let started = run_to_success(command, QEMU_BINARY).await;
+    let started = run_to_success(command, &binary, emulator).await;
     if started.is_err() {
         // swtpm exits when QEMU disconnects, but this QEMU may never have connected.
         vm_files.tpm().stop().await?;
@@ -251,10 +211,10 @@ ExecStart=/bin/sh -c 'while sleep 5; do date -u -s @$$(cat /sys/class/rtc/rtc0/s
 Restart=always
 ";
 
-/// Returns the kernel command line. Without KVM, it enables the clock unit and disables CPU
+/// Returns the kernel command line. For an emulated machine, it enables the clock unit and disables CPU
 /// mitigations, because an emulated CPU does not speculate.
 fn kernel_cmdline(arguments: &str, speed: MeasuredVmSpeed) -> String {
-    if speed.kvm {
+    if speed.accelerated {
         return arguments.to_owned();
     }
     format!("{arguments} mitigations=off systemd.wants=host-clock.service")
@@ -264,7 +224,7 @@ fn kernel_cmdline(arguments: &str, speed: MeasuredVmSpeed) -> String {
 /// credential. It contains no secret.
 fn clock_unit_credential(speed: MeasuredVmSpeed) -> Option<String> {
     let unit = data_encoding::BASE64.encode(HOST_CLOCK_UNIT.as_bytes());
-    (!speed.kvm).then(|| {
+    (!speed.accelerated).then(|| {
         format!("type=11,value=io.systemd.credential.binary:systemd.extra-unit.host-clock.service={unit}")
     })
 }
@@ -274,12 +234,14 @@ fn machine_arguments(
     machine: &VirtualMachine,
     options: &SharedVmOptions<'_>,
 ) -> Vec<OsString> {
-    let size = options.size;
+    let (size, emulator) = (options.size, options.image.emulator);
     let forward = format!(
         "user,id=host,restrict=on,hostfwd=tcp:127.0.0.1:{}-:50000,hostfwd=tcp:127.0.0.1:{}-:6443",
         machine.api_port, machine.kubernetes_port
     );
-    let mut all: Vec<OsString> = vec![
+    let accelerator = emulator.accel_and_cpu_arguments(options.speed.accelerated);
+    let mut all: Vec<OsString> = accelerator.into_iter().map(OsString::from).collect();
+    all.extend([
         "-nodefaults".into(),
         "-no-user-config".into(),
         "-daemonize".into(),
@@ -290,8 +252,7 @@ fn machine_arguments(
         "-uuid".into(),
         machine.uuid().into(),
         "-machine".into(),
-        // Fewer devices make the boot faster.
-        "q35,sata=off,smbus=off,i8042=off,vmport=off".into(),
+        emulator.machine_type().into(),
         "-smp".into(),
         size.cpus
             .unwrap_or(options.speed.default_cpus())
@@ -319,7 +280,11 @@ fn machine_arguments(
         forward.into(),
         "-device".into(),
         format!("virtio-net-pci,netdev=host,mac={}", machine.mac_address(0)).into(),
-    ];
+    ]);
+    if emulator.architecture == Architecture::Arm64 {
+        // The NIC's boot ROM contains x86 code, and may not be installed.
+        all.extend(["-global".into(), "virtio-net-pci.romfile=".into()]);
+    }
     if let Some(credential) = clock_unit_credential(options.speed) {
         all.extend(["-smbios".into(), credential.into()]);
     }
@@ -342,9 +307,35 @@ fn machine_arguments(
 fn boot_arguments(
     vm_files: &VmFiles,
     options: &SharedVmOptions<'_>,
+    find_firmware: impl FnOnce() -> Result<UefiFirmware, Failure>,
 ) -> Result<Vec<OsString>, Failure> {
-    if !options.size.firmware {
-        return Ok(vec![
+    let is_arm64 = options.image.emulator.architecture == Architecture::Arm64;
+    let mut all: Vec<OsString> = Vec::new();
+    // An arm64 kernel finds the SMBIOS tables, which hold the machine's ID and its credentials, only
+    // through UEFI. The firmware therefore also runs before a direct kernel boot.
+    if options.size.firmware || is_arm64 {
+        let code = find_firmware()?.code;
+        let drive = format!("if=pflash,format=raw,unit=0,readonly=on,file={code}");
+        all.extend(["-drive".into(), drive.into()]);
+    }
+    if is_arm64 {
+        // By default, the arm64 firmware waits five seconds for a key press.
+        all.extend(["-boot".into(), "menu=on,splash-time=0".into()]);
+    }
+    if options.size.firmware {
+        let extra_cmdline = kernel_cmdline("", options.speed);
+        all.extend([
+            "-drive".into(),
+            option_with_path(
+                "if=pflash,format=raw,unit=1,file=",
+                &vm_files.file("vars"),
+                "",
+            ),
+            "-smbios".into(),
+            format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={extra_cmdline}").into(),
+        ]);
+    } else {
+        all.extend([
             "-kernel".into(),
             options.image.file_path("vmlinuz").into(),
             "-initrd".into(),
@@ -353,24 +344,111 @@ fn boot_arguments(
             kernel_cmdline(&options.image.kernel_cmdline, options.speed).into(),
         ]);
     }
-    let (code, _) = find_uefi_firmware()?;
-    let extra_cmdline = kernel_cmdline("", options.speed);
-    Ok(vec![
-        "-drive".into(),
-        format!("if=pflash,format=raw,unit=0,readonly=on,file={code}").into(),
-        "-drive".into(),
-        option_with_path(
-            "if=pflash,format=raw,unit=1,file=",
-            &vm_files.file("vars"),
-            "",
-        ),
-        "-smbios".into(),
-        format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={extra_cmdline}").into(),
-    ])
+    Ok(all)
 }
 
 /// Stops a machine's QEMU and swtpm processes, if they are running.
 pub(super) async fn stop(vm_files: &VmFiles) -> Result<(), Failure> {
     process::stop_by_pid_file(&vm_files.file("pid"), &vm_files.name).await?;
     vm_files.tpm().stop().await
+}
+
+#[cfg(test)]
+mod tests {
+    use Architecture::{Arm64, X86_64};
+
+    use super::*;
+
+    /// Returns the QEMU command line of a machine that boots its kernel directly or from its disk.
+    fn command_line(emulator: Emulator, accelerated: bool, firmware: bool) -> String {
+        let folder = tempfile::tempdir().unwrap();
+        for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
+            std::fs::File::create(folder.path().join(part)).unwrap();
+        }
+        let mut image = NodeImageDirectory::open(folder.path()).unwrap();
+        image.emulator = emulator;
+        let options = SharedVmOptions {
+            image: &image,
+            speed: MeasuredVmSpeed {
+                accelerated,
+                factor: 1.0,
+            },
+            size: &VmHardware {
+                memory: 4096,
+                cpus: None,
+                disk: 12,
+                firmware,
+            },
+            shared_port: None,
+        };
+        let machine = VirtualMachine {
+            name: "cp1".into(),
+            api_port: 1,
+            kubernetes_port: 2,
+            id: "00".into(),
+            address: None,
+        };
+        let vm_files = VmFiles::new(Path::new("/cluster"), &machine);
+        let installed = UefiFirmware {
+            code: "/code.fd",
+            variables: "/vars.fd",
+        };
+        let mut words = vec![OsString::from(emulator.binary())];
+        words.extend(machine_arguments(&vm_files, &machine, &options));
+        words.extend(boot_arguments(&vm_files, &options, || Ok(installed)).unwrap());
+        words.join(" ".as_ref()).into_string().unwrap()
+    }
+
+    #[test]
+    fn host_accelerator_is_used_only_for_an_image_of_the_host_architecture() {
+        const TCG: &str = "tcg,thread=single -icount shift=0,sleep=on,align=off -cpu";
+        let (emulated_arm64, emulated_x86) =
+            (format!("{TCG} cortex-a72 "), format!("{TCG} qemu64,"));
+        for (image, host, host_os, accelerator) in [
+            (Arm64, Arm64, "macos", "hvf -cpu host "),
+            (X86_64, X86_64, "macos", "hvf -cpu host "),
+            (Arm64, Arm64, "linux", "kvm -cpu host "),
+            (X86_64, X86_64, "linux", "kvm -cpu host "),
+            (Arm64, X86_64, "linux", emulated_arm64.as_str()),
+            (X86_64, Arm64, "macos", emulated_x86.as_str()),
+        ] {
+            let line = command_line(Emulator::new(image, host, host_os), true, false);
+            let expected = format!("qemu-system-{} -accel {accelerator}", image.uname());
+            assert!(line.starts_with(&expected), "{host} {host_os}: {line}");
+        }
+    }
+
+    #[test]
+    fn machine_is_emulated_if_the_accelerator_does_not_work() {
+        let line = command_line(Emulator::new(Arm64, Arm64, "macos"), false, false);
+        assert!(line.contains(" -accel tcg,"), "{line}");
+    }
+
+    #[test]
+    fn direct_kernel_boot_needs_firmware_only_on_arm64() {
+        for (architecture, machine_type) in [(X86_64, "q35"), (Arm64, "virt")] {
+            let emulator = Emulator::new(architecture, Arm64, "macos");
+            let direct = command_line(emulator, true, false);
+            assert!(
+                direct.contains(&format!(" -machine {machine_type},")),
+                "{direct}"
+            );
+            assert!(
+                direct.contains(" -kernel ") && !direct.contains("cp1.vars"),
+                "{direct}"
+            );
+            assert_eq!(direct.contains("file=/code.fd"), architecture == Arm64);
+
+            let from_disk = command_line(emulator, true, true);
+            assert!(
+                from_disk.contains("unit=0,readonly=on,file=/code.fd"),
+                "{from_disk}"
+            );
+            assert!(
+                from_disk.contains("unit=1,file=/cluster/cp1.vars"),
+                "{from_disk}"
+            );
+            assert!(!from_disk.contains(" -kernel "), "{from_disk}");
+        }
+    }
 }
