@@ -76,7 +76,7 @@ booting_with hang "systemd.set_credential_binary=systemd.extra-unit.hang.service
 booting_with no-usr module_blacklist=dm_verity
 crash=$(printf '[Service]\nExecStart=\nExecStart=/usr/bin/sh -c "sleep 3; exit 1"\n' | base64 -w 0)
 booting_with kubelet-crashes "systemd.set_credential_binary=systemd.unit-dropin.kubelet.service:$crash"
-no_tpm=$(printf '[Service]\nInaccessiblePaths=/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0\n' | base64 -w 0)
+no_tpm=$(printf '[Service]\nInaccessiblePaths=/usr/lib/%s/libtss2-esys.so.0\n' "${arch[triplet]}" | base64 -w 0)
 booting_with no-tpm-library "systemd.set_credential_binary=systemd.unit-dropin.machined-unlock.service:$no_tpm"
 
 if wanted half; then

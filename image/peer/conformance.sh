@@ -1,7 +1,7 @@
 #!/bin/bash
 # conformance.sh SUITE REGISTRY: pushes the container images that Kubernetes' conformance tests ask for to the URL REGISTRY, and prints
 # a line for each: name, tag and digest. They follow the Dockerfiles in upstream's test/images, with Debian's programs for Alpine's.
-# SUITE is the folder that `components.sh conformance` prints.
+# SUITE is the folder that `components.sh conformance` prints. ARCH selects the architecture of the images.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/../lib.sh"
@@ -14,6 +14,8 @@ umask 022
 
 need_packages binutils curl openssl
 etcd=$("$here/../components.sh" etcd)
+programs=$suite
+! is_cross_build || programs=$("$here/../components.sh" conformance)
 from=$(debian_unpacked bash bind9-dnsutils busybox-static curl iproute2 libc-bin netcat-openbsd nginx socat)
 "$suite/e2e.test" --list-images 2>/dev/null >"$work/asked"
 
@@ -42,7 +44,7 @@ while IFS= read -rd '' variable; do [[ $variable =~ ^[A-Za-z_][A-Za-z0-9_]*= ]] 
 exec -a "$0" /bin/busybox "$@"
 END
 chmod 755 "$root/usr/bin/sh"
-for program in $("$from/usr/bin/busybox" --list); do [ -e "$root/usr/bin/$program" ] || ln -s busybox "$root/usr/bin/$program"; done
+for program in $(run_static "$from/usr/bin/busybox" --list); do [ -e "$root/usr/bin/$program" ] || ln -s busybox "$root/usr/bin/$program"; done
 mkdir -p "$root"/{home,root,run,var/log}
 ln -s ../run "$root/var/run"
 chmod 1777 "$root/tmp"
@@ -59,7 +61,7 @@ ln -s bash "$root/usr/bin/sh"
 made tools
 
 mkdir -p "$root"/{etc,uploads}
-cp "$suite/agnhost" "$root/"
+cp "$programs/agnhost" "$root/"
 ln -s agnhost "$root/agnhost-2"
 quietly openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -days 365 -keyout "$root/localhost.key" -out "$root/localhost.crt"
 chmod 644 "$root/localhost.key"
@@ -81,9 +83,9 @@ echo 'Welcome to nginx!' >"$root/usr/share/nginx/html/index.html"
 echo 'user nobody; events {} http { server { listen 80; root /usr/share/nginx/html; } }' >"$root/etc/nginx/nginx.conf"
 made nginx
 
-install -D -m 6755 "$suite/nonewprivs" "$root/usr/local/bin/nnp"
+install -D -m 6755 "$programs/nonewprivs" "$root/usr/local/bin/nnp"
 made nonewprivs
-install -D "$suite/sample-apiserver" "$root/sample-apiserver"
+install -D "$programs/sample-apiserver" "$root/sample-apiserver"
 made sample-apiserver
 install -D "$etcd/etcd" "$root/usr/local/bin/etcd"
 made etcd

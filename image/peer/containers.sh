@@ -2,7 +2,7 @@
 # Who sources it names a folder to `work` in, the tree that programs are taken `from`, and the URL of a `registry`.
 # shellcheck shell=bash disable=SC2154
 
-libraries=usr/lib/x86_64-linux-gnu
+libraries=usr/lib/${arch[triplet]}
 
 # libraries_of ROOT FILE: copies what FILE is linked with, and what that is linked with, into ROOT.
 libraries_of() {
@@ -11,7 +11,11 @@ libraries_of() {
         [ -e "$root/$libraries/$name" ] && continue
         mkdir -p "$root/$libraries" "$root/usr/lib64"
         cp -L "$from/$libraries/$name" "$root/$libraries/$name"
-        case $name in ld-linux*) cp -L "$from/$libraries/$name" "$root/usr/lib64/$name" ;; esac
+        # Programs name the dynamic loader by a path outside the folder of the libraries.
+        case $name in
+        ld-linux-x86-64*) cp -L "$from/$libraries/$name" "$root/usr/lib64/$name" ;;
+        ld-linux*) cp -L "$from/$libraries/$name" "$root/usr/lib/$name" ;;
+        esac
         libraries_of "$root" "$root/$libraries/$name"
     done
 }
@@ -57,7 +61,7 @@ configuration() {
     local settings=$1 file ids=''
     shift
     for file; do ids+=",\"$(digest_of "$file")\""; done
-    printf '{"architecture":"amd64","os":"linux","config":%s,"rootfs":{"type":"layers","diff_ids":[%s]}}' "$settings" "${ids#,}"
+    printf '{"architecture":"%s","os":"linux","config":%s,"rootfs":{"type":"layers","diff_ids":[%s]}}' "${arch[go]}" "$settings" "${ids#,}"
 }
 
 # blob NAME KIND FILE: pushes a file unless it is there, and prints its description.

@@ -27,7 +27,12 @@ pub struct Rig {
 impl Rig {
     /// Generates a config whose `machine.install` is `install`. The disks' files do not exist yet.
     pub fn new(name: &str, install: &str) -> anyhow::Result<Self> {
-        let (image, test_dir) = (Image::from_env()?, TestDir::new(name)?);
+        Self::with_image(Image::from_env()?, name, install)
+    }
+
+    /// Like [`Rig::new`], for a machine that runs this image.
+    pub fn with_image(image: Image, name: &str, install: &str) -> anyhow::Result<Self> {
+        let test_dir = TestDir::new(name)?;
         let (demo, mut spec) = lone_control_plane(test_dir.path())?;
         spec.restarts = true;
         spec.server = Some(Server::default());
@@ -140,6 +145,22 @@ impl Rig {
         let machine = self.power_on(&[&self.first, &self.second])?;
         machine.console("machined: maintenance", BOOT_TIMEOUT)?;
         self.convert(&machine)?;
+        self.wait_for_disk(&machine, &self.second, "in-sync")?;
+        Ok(machine)
+    }
+
+    /// Installs the machine on two empty disks from an installer image that has its config, and waits
+    /// until the mirror is in sync.
+    pub fn install_on_both_disks(&mut self) -> anyhow::Result<Machine> {
+        empty_disk(&self.first.file)?;
+        empty_disk(&self.second.file)?;
+        let (secrets, config) = (self.secrets_path(), self.config_path());
+        self.attach_installer(&["--secrets", &secrets, "--machine", &config])?;
+        let machine = self.power_on(&[&self.first, &self.second])?;
+        self.server().usb_stick = None;
+        machine.console("cp1 will be mirrored on ", BOOT_TIMEOUT)?;
+        machine.console("cp1 is installed on ", BOOT_TIMEOUT)?;
+        machine.console(SERVING, BOOT_TIMEOUT)?;
         self.wait_for_disk(&machine, &self.second, "in-sync")?;
         Ok(machine)
     }

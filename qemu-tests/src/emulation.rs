@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use machine_kvm::KvmFailureCache;
 
+use crate::architecture::Architecture;
+
 const QEMU: &str = "qemu-system-x86_64";
 
 /// How long an emulated kernel may take to boot on a busy host.
@@ -16,6 +18,9 @@ const EMULATED_BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
 const EMULATED_CPU: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,\
     +bmi1,+bmi2,+movbe,+abm,+rdrand,+rdseed";
+
+/// This model has no pointer authentication, which is slow to emulate.
+const EMULATED_ARM64_CPU: &str = "cortex-a72";
 
 /// A unit that regularly sets the guest's clock from its hardware clock, which shows the host's
 /// time.
@@ -28,15 +33,15 @@ Restart=always
 
 /// Returns the credential for the unit that keeps an emulated machine's clock correct, or `None`
 /// with KVM.
-pub(crate) fn clock_sync_credential() -> Option<(String, Vec<u8>)> {
+pub(crate) fn clock_sync_credential(architecture: Architecture) -> Option<(String, Vec<u8>)> {
     let name = "systemd.extra-unit.host-clock.service";
-    emulated().then(|| (name.to_owned(), CLOCK_SYNC_UNIT.as_bytes().to_vec()))
+    is_emulated(architecture).then(|| (name.to_owned(), CLOCK_SYNC_UNIT.as_bytes().to_vec()))
 }
 
 /// Returns extra kernel arguments. An emulated CPU does not execute speculatively, so it needs no
 /// mitigations.
-pub(crate) fn kernel_arguments(clock: bool) -> &'static str {
-    match (emulated(), clock) {
+pub(crate) fn kernel_arguments(architecture: Architecture, clock: bool) -> &'static str {
+    match (is_emulated(architecture), clock) {
         (false, _) => "",
         (true, true) => "mitigations=off systemd.wants=host-clock.service",
         (true, false) => "mitigations=off",
@@ -45,11 +50,11 @@ pub(crate) fn kernel_arguments(clock: bool) -> &'static str {
 
 /// Returns QEMU's accelerator arguments. KVM is used only if a test guest really runs, because
 /// `/dev/kvm` can exist without working.
-pub(crate) fn accelerator() -> &'static [&'static str] {
-    if emulated() {
+pub(crate) fn accelerator(architecture: Architecture) -> Vec<&'static str> {
+    if is_emulated(architecture) {
         // Go is slower with emulated AVX, so the CPU model omits it. One CPU is enough, because
         // several would share one host thread.
-        &[
+        vec![
             "-accel",
             "tcg,thread=single",
             "-icount",
@@ -57,25 +62,44 @@ pub(crate) fn accelerator() -> &'static [&'static str] {
             "-smp",
             "1",
             "-cpu",
-            EMULATED_CPU,
+            emulated_cpu(architecture),
         ]
     } else {
-        &["-accel", "kvm", "-smp", "2", "-cpu", "host"]
+        vec!["-accel", "kvm", "-smp", "2", "-cpu", "host"]
     }
 }
 
 /// Like [`accelerator`], but for a machine that boots through firmware. The firmware polls, which
 /// takes minutes with an instruction-counted clock.
-pub(crate) fn firmware_accelerator() -> &'static [&'static str] {
-    if emulated() {
+pub(crate) fn firmware_accelerator(architecture: Architecture) -> Vec<&'static str> {
+    if is_emulated(architecture) {
         // With two emulated CPUs, the kernel sometimes hangs while it starts the second.
-        &["-accel", "tcg", "-smp", "1", "-cpu", EMULATED_CPU]
+        vec![
+            "-accel",
+            "tcg",
+            "-smp",
+            "1",
+            "-cpu",
+            emulated_cpu(architecture),
+        ]
     } else {
-        accelerator()
+        accelerator(architecture)
     }
 }
 
-/// Returns whether VMs are emulated on this host, which is many times slower than KVM.
+fn emulated_cpu(architecture: Architecture) -> &'static str {
+    match architecture {
+        Architecture::X86_64 => EMULATED_CPU,
+        Architecture::Arm64 => EMULATED_ARM64_CPU,
+    }
+}
+
+/// The tests expect an x86-64 host, so arm64 machines are always emulated.
+fn is_emulated(architecture: Architecture) -> bool {
+    architecture == Architecture::Arm64 || emulated()
+}
+
+/// Returns whether x86-64 VMs are emulated on this host, which is many times slower than KVM.
 pub fn emulated() -> bool {
     static KVM: OnceLock<bool> = OnceLock::new();
     !*KVM.get_or_init(|| {

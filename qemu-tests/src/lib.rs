@@ -1,6 +1,7 @@
 //! Support library for the end-to-end tests. It provides QEMU VMs that boot real images and, in
 //! `netns`, machines built from Linux namespaces. It uses only the binaries of the code under test.
 
+mod architecture;
 mod bays;
 mod cloud;
 mod command;
@@ -27,6 +28,7 @@ mod snapshot;
 mod storage;
 mod tofu;
 mod tpm;
+mod two_nodes;
 mod vm;
 mod web;
 
@@ -44,9 +46,9 @@ pub use lone::{
     boot_until, bootstrap_cluster, lone_control_plane, ready_kubeconfig, restore_ready_cluster,
     restore_unconfigured, reusable_control_plane, wait_until_settled,
 };
-pub use pods::{pods_ready, until_kubectl_prints};
+pub use pods::{ensure_pod_resolves_names, pods_ready, until_kubectl_prints};
 pub use registry::{PushedImage, Registry, peer_script};
-pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, release, upgrade};
+pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, built_file, release, upgrade};
 pub use repository::{Repository, SecretsFormat, private_lines};
 pub use requests::ApiRequests;
 pub use routed::{
@@ -57,6 +59,7 @@ pub use server::{Server, empty_disk};
 pub use snapshot::{RoutedStage, Stage, cached_files};
 pub use storage::Storage;
 pub use tofu::Tofu;
+pub use two_nodes::TwoNodes;
 pub use vm::{Image, Lan, Machine, REGISTRY, Spec, TestDir};
 pub use web::serve;
 

@@ -3,9 +3,24 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
-use crate::{Deadline, kubectl};
+use crate::{Deadline, apply, kubectl};
+
+const LOOKUP_POD: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: lookup}
+spec:
+  restartPolicy: Never
+  containers:
+    - name: main
+      image: localhost/machined/embedded:1
+      imagePullPolicy: Never
+      command: [/usr/bin/getent, hosts, kubernetes.default.svc]
+      volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]
+  volumes: [{name: usr, hostPath: {path: /usr}}]
+"#;
 
 /// Waits until the pods that `kubectl wait` selects with these arguments are Ready.
 pub fn pods_ready(kubeconfig: &Path, selection: &[&str]) -> anyhow::Result<()> {
@@ -28,4 +43,18 @@ pub fn until_kubectl_prints(
         };
         std::thread::sleep(Duration::from_secs(10));
     }
+}
+
+/// Runs a pod that looks up the API server's Service in the cluster's DNS, and checks the address.
+pub fn ensure_pod_resolves_names(home: &Path, kubeconfig: &Path) -> anyhow::Result<()> {
+    apply(home, kubeconfig, "pod.yaml", LOOKUP_POD)?;
+    let succeeded = "--for=jsonpath={.status.phase}=Succeeded";
+    let wait = ["wait", succeeded, "pod/lookup", "--timeout=-1s"];
+    kubectl(kubeconfig, &wait, 400)?;
+    let log = kubectl(kubeconfig, &["logs", "lookup"], 60)?;
+    ensure!(
+        log.starts_with("10.96.0.1 "),
+        "the DNS lookup returned {log:?}"
+    );
+    Ok(())
 }

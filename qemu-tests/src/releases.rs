@@ -12,10 +12,16 @@ pub const UPGRADE_TIMEOUT: u64 = 1800;
 
 /// Returns the path of a release file that `releases.sh` has built.
 pub fn release(name: &str) -> anyhow::Result<String> {
-    let folder = std::env::var_os("MACHINED_RELEASES").context(
-        "MACHINED_RELEASES must name the output directory of releases.sh: run the tests with their `just` recipes",
-    )?;
-    let path = PathBuf::from(folder).join(format!("{name}.release"));
+    built_file("MACHINED_RELEASES", &format!("{name}.release"))
+}
+
+/// Returns the path of a file that a `just` recipe has built, below the directory that the environment
+/// variable names.
+pub fn built_file(variable: &str, relative: &str) -> anyhow::Result<String> {
+    let folder = std::env::var_os(variable).with_context(|| {
+        format!("{variable} must name the directory with {relative}: run the tests with their `just` recipes")
+    })?;
+    let path = PathBuf::from(folder).join(relative);
     ensure!(path.exists(), "{} is missing", path.display());
     Ok(path.display().to_string())
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+use crate::architecture::{Architecture, arm64_machine};
 use crate::bays::{self, NvmeDisk};
 
 /// The firmware, from Debian's `ovmf`.
@@ -13,6 +14,9 @@ const FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 /// The firmware build that enforces Secure Boot.
 const SECURE_BOOT_FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd";
+
+/// The initial variables of the arm64 firmware.
+const ARM64_VARIABLES: &str = "/usr/share/AAVMF/AAVMF_VARS.fd";
 
 /// The owner GUID of the keys that are enrolled in the firmware.
 const KEY_OWNER: &str = "a0baa8a3-041d-48a8-bc87-c36d121b5e3d";
@@ -26,7 +30,8 @@ pub struct Server {
     /// Whether an emulated server's clock counts instructions (`-icount`), as on machines without firmware. The server boots more
     /// slowly, but timeouts inside it do not expire on a busy host.
     pub instruction_clock: bool,
-    /// Whether the server has no TPM. By default it has a software TPM.
+    /// Whether the server has no TPM. By default an x86-64 server has a software TPM. An arm64 server
+    /// never has one, because its kernel has no driver for QEMU's device.
     pub without_tpm: bool,
     /// Two hot-swap bays and their disks, which replace the machine's own system disk.
     pub bays: Option<[Option<NvmeDisk>; 2]>,
@@ -48,11 +53,20 @@ pub struct Server {
 impl Server {
     /// Returns the QEMU arguments for the machine type and the firmware. The UEFI variables are
     /// stored in a file next to the machine's disk.
-    pub(crate) fn firmware(&self, disk: &Path) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn firmware(
+        &self,
+        architecture: Architecture,
+        disk: &Path,
+    ) -> anyhow::Result<Vec<String>> {
         let variables = disk.with_extension("vars");
+        let (template, package) = match architecture {
+            Architecture::X86_64 => (VARIABLES, "ovmf"),
+            Architecture::Arm64 => (ARM64_VARIABLES, "qemu-efi-aarch64"),
+        };
         if !variables.exists() {
-            std::fs::copy(VARIABLES, &variables)
-                .context("cannot copy the UEFI variables: is Debian's ovmf package installed?")?;
+            std::fs::copy(template, &variables).with_context(|| {
+                format!("cannot copy the UEFI variables: is Debian's {package} package installed?")
+            })?;
             if let Some(certificate) = &self.secure_boot_certificate {
                 enrol_certificate(certificate, &variables)?;
             }
@@ -61,6 +75,10 @@ impl Server {
             let drive = format!("if=pflash,format=raw,unit={unit},{rest}");
             ["-drive".to_owned(), drive]
         };
+        let variables = flash(1, format!("file={}", variables.display()));
+        if architecture == Architecture::Arm64 {
+            return Ok([arm64_machine(), variables.to_vec()].concat());
+        }
         let (machine_type, firmware) = match self.secure_boot_certificate {
             Some(_) => ("q35,smm=on", SECURE_BOOT_FIRMWARE),
             None => ("q35", FIRMWARE),
@@ -72,7 +90,7 @@ impl Server {
             args.extend(guard.map(str::to_owned));
         }
         args.extend(flash(0, format!("readonly=on,file={firmware}")));
-        args.extend(flash(1, format!("file={}", variables.display())));
+        args.extend(variables);
         Ok(args)
     }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
+use crate::architecture::Architecture;
 use crate::deadline::Deadline;
 use crate::serial::Serial;
 
@@ -24,21 +25,30 @@ Before=sysinit.target shutdown.target
 ExecStart=/usr/bin/sh
 KillMode=process
 KillSignal=SIGHUP
-StandardInput=file:/dev/ttyS1
-StandardOutput=file:/dev/ttyS1
-StandardError=file:/dev/ttyS1
+StandardInput=file:PORT
+StandardOutput=file:PORT
+StandardError=file:PORT
 Restart=always
 ";
 
-pub(crate) fn credential() -> (String, Vec<u8>) {
+pub(crate) fn credential(architecture: Architecture) -> (String, Vec<u8>) {
     let name = "systemd.extra-unit.story-shell.service";
-    (name.to_owned(), UNIT.as_bytes().to_vec())
+    let port = match architecture {
+        Architecture::X86_64 => "/dev/ttyS1",
+        Architecture::Arm64 => "/dev/ttyS0",
+    };
+    (name.to_owned(), UNIT.replace("PORT", port).into_bytes())
 }
 
-pub(crate) fn arguments(socket: &Path) -> Vec<String> {
+pub(crate) fn arguments(architecture: Architecture, socket: &Path) -> Vec<String> {
     let socket = socket.display();
     let port = format!("socket,id=shell,path={socket},server=on,wait=off");
-    ["-chardev", &port, "-serial", "chardev:shell"]
+    let [option, device] = match architecture {
+        Architecture::X86_64 => ["-serial", "chardev:shell"],
+        // With a second built-in UART, firmware before edk2 202311 splits its output between the two.
+        Architecture::Arm64 => ["-device", "pci-serial,chardev=shell"],
+    };
+    ["-chardev", &port, option, device]
         .map(str::to_owned)
         .to_vec()
 }

@@ -19,12 +19,14 @@ use self::cache::Cache;
 pub(crate) use self::cache::Key;
 pub use self::routed::RoutedStage;
 pub use self::stage::Stage;
+use crate::architecture::Architecture;
 use crate::qmp::Channel;
 use crate::vm::Resume;
 use crate::{Deadline, Image, Machine, Spec, TestDir};
 
 /// The code that decides which devices a machine has and what is done to it before it is saved.
-const HARNESS: [&str; 6] = [
+const HARNESS: [&str; 7] = [
+    include_str!("architecture.rs"),
     include_str!("emulation.rs"),
     include_str!("hypervisor.rs"),
     include_str!("lone.rs"),
@@ -158,7 +160,7 @@ fn with_image(mut key: Key, image: &Image) -> anyhow::Result<Key> {
 fn with_qemu(key: Key) -> anyhow::Result<Key> {
     let qemu = Command::new("qemu-system-x86_64").arg("--version").output();
     let key = key.with(qemu.context("run qemu-system-x86_64")?.stdout);
-    Ok(key.with(crate::emulation::accelerator().join(" ")))
+    Ok(key.with(crate::emulation::accelerator(Architecture::X86_64).join(" ")))
 }
 
 fn save(

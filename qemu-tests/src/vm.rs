@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use crate::architecture::Architecture;
 use crate::cloud::CloudHardware;
 use crate::deadline::Deadline;
 use crate::put;
@@ -21,6 +22,7 @@ use crate::tpm::Tpm;
 #[derive(Debug, Clone)]
 pub struct Image {
     directory: PathBuf,
+    architecture: Architecture,
 }
 
 impl Image {
@@ -32,19 +34,42 @@ impl Image {
         Self::open(Path::new(&directory))
     }
 
-    /// Checks that `directory` contains an image.
-    pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
-        let image = Self {
-            directory: directory.to_owned(),
+    /// Opens the image in `ARM64_IMAGE`, or returns `None` if that variable is not set.
+    pub fn arm64_from_env() -> anyhow::Result<Option<Self>> {
+        let Some(directory) = std::env::var_os("ARM64_IMAGE") else {
+            return Ok(None);
         };
+        let image = Self::open(Path::new(&directory))?;
+        ensure!(
+            image.architecture == Architecture::Arm64,
+            "ARM64_IMAGE names {}, which has no arm64 kernel",
+            image.directory.display()
+        );
+        Ok(Some(image))
+    }
+
+    /// Checks that `directory` contains an image, and reads the architecture from its kernel.
+    pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
         for name in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
             ensure!(
-                image.file(name).exists(),
+                directory.join(name).exists(),
                 "no {name} in {}",
-                image.directory.display()
+                directory.display()
             );
         }
-        Ok(image)
+        let architecture = if machine_kvm::is_arm64_kernel(&directory.join("vmlinuz"))? {
+            Architecture::Arm64
+        } else {
+            Architecture::X86_64
+        };
+        Ok(Self {
+            directory: directory.to_owned(),
+            architecture,
+        })
+    }
+
+    pub(crate) fn architecture(&self) -> Architecture {
+        self.architecture
     }
 
     /// Returns the image's directory.
@@ -276,15 +301,16 @@ impl Machine {
             image.disk(&disk)?;
         }
         let (api, kube) = (free_port()?, free_port()?);
+        let architecture = image.architecture;
         // QEMU is killed when the test exits, however it exits.
         let mut command = Command::new("setpriv");
         command
-            .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
+            .args(["--pdeathsig", "KILL", architecture.qemu()])
             .args(match &spec.server {
                 Some(server) if !server.instruction_clock => {
-                    crate::emulation::firmware_accelerator()
+                    crate::emulation::firmware_accelerator(architecture)
                 }
-                _ => crate::emulation::accelerator(),
+                _ => crate::emulation::accelerator(architecture),
             })
             .args(["-m", "4096", "-nodefaults"]);
         command.args(["-uuid", &spec.uuid()]);
@@ -296,7 +322,7 @@ impl Machine {
         let append = format!(
             "{} {} {}",
             spec.append,
-            crate::emulation::kernel_arguments(spec.clock.is_none()),
+            crate::emulation::kernel_arguments(architecture, spec.clock.is_none()),
             if spec.shell {
                 crate::shell::KERNEL_ARGUMENT
             } else {
@@ -305,7 +331,7 @@ impl Machine {
         );
         match &spec.server {
             Some(server) => {
-                command.args(server.firmware(&disk)?);
+                command.args(server.firmware(architecture, &disk)?);
                 let file = test_dir
                     .path()
                     .join(format!("{}-cmdline.smbios", spec.name));
@@ -318,12 +344,12 @@ impl Machine {
                     .arg(format!("type=11,path={}", file.display()));
             }
             None => {
-                // Disable unused devices, so that the guest does not probe them.
-                command.args(["-M", "q35,sata=off,smbus=off,i8042=off,vmport=off"]);
+                command.args(architecture.direct_boot_machine());
                 command.arg("-kernel").arg(image.file("vmlinuz"));
                 command.arg("-initrd").arg(image.file("initrd"));
                 let cmdline = std::fs::read_to_string(image.file("cmdline"))?;
-                let append = format!("{} console=ttyS0 {append}", cmdline.trim());
+                let console = architecture.console();
+                let append = format!("{} console={console} {append}", cmdline.trim());
                 command.arg("-append").arg(append);
             }
         }
@@ -389,7 +415,10 @@ impl Machine {
             );
             command.args(["-netdev", &lan, "-device", &nic]);
         }
-        let with_tpm = spec.server.as_ref().filter(|server| !server.without_tpm);
+        let with_tpm = spec
+            .server
+            .as_ref()
+            .filter(|server| !server.without_tpm && architecture == Architecture::X86_64);
         let tpm = with_tpm.map(|_| Tpm::start(&spec.file(test_dir, "tpm")));
         let tpm = tpm.transpose()?;
         command.args(tpm.iter().flat_map(Tpm::arguments));
@@ -409,12 +438,13 @@ impl Machine {
         }
         let mut credentials = spec.credentials.clone();
         // Do not correct a clock that the test has set wrong on purpose.
-        credentials
-            .extend(crate::emulation::clock_sync_credential().filter(|_| spec.clock.is_none()));
+        credentials.extend(
+            crate::emulation::clock_sync_credential(architecture).filter(|_| spec.clock.is_none()),
+        );
         let socket = spec.file(test_dir, "shell");
         if spec.shell {
-            credentials.push(crate::shell::credential());
-            command.args(crate::shell::arguments(&socket));
+            credentials.push(crate::shell::credential(architecture));
+            command.args(crate::shell::arguments(architecture, &socket));
         }
         for (name, content) in &credentials {
             let file = test_dir.path().join(format!("{}-{name}.smbios", spec.name));
@@ -431,7 +461,9 @@ impl Machine {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit());
-        let mut child = command.spawn().context("start qemu-system-x86_64")?;
+        let mut child = command
+            .spawn()
+            .with_context(|| format!("start {}", architecture.qemu()))?;
         let out = child.stdout.take().context("no serial console")?;
         let resumed = resume.is_some();
         let earlier = Cursor::new(resume.map(|resume| resume.console).unwrap_or_default());
@@ -457,6 +489,16 @@ impl Machine {
             text,
             &Deadline::new(seconds, format!("{text:?} on the console")),
         )
+    }
+
+    /// Waits until the console shows an enrolment code, and returns the code.
+    pub fn enrolment_code(&self, seconds: u64) -> anyhow::Result<String> {
+        const PREFIX: &str = "machined: enrolment code ";
+        let line = self.console(PREFIX, seconds)?;
+        let code = line
+            .split_once(PREFIX)
+            .and_then(|(_, rest)| rest.split_whitespace().next());
+        Ok(code.context("the console line has no code")?.to_owned())
     }
 
     /// Makes [`Machine::console`] ignore the lines so far, before a reboot prints them again.

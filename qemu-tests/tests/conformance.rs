@@ -44,7 +44,7 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
         let rest = if rest.is_empty() {
             Ok(())
         } else {
-            on_booted("conformance", &image, &suite, &rest, &results)
+            on_booted("conformance", [&image, &image], &suite, &rest, &results)
         };
         (
             api.join().unwrap_or_else(|panic| resume_unwind(panic)),

@@ -20,13 +20,7 @@ fn enrolment_needs_the_console_code_and_the_code_works_once() -> anyhow::Result<
         ..Spec::default()
     };
     let machine = Machine::boot(&image, &test_dir, &spec)?;
-    let line = machine.console("enrolment code ", 120)?;
-    let code = line
-        .rsplit("enrolment code ")
-        .next()
-        .context("the console line has no code")?
-        .trim()
-        .to_owned();
+    let code = machine.enrolment_code(120)?;
     let node = format!("cp1={}", machine.api);
 
     let apply = |code: &str| {

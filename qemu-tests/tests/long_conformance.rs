@@ -1,5 +1,7 @@
 //! Runs thirty Kubernetes conformance tests that together cover what a node provides: the kubelet,
 //! containerd, the pod network, DNS, kube-proxy, volumes and security contexts.
+//!
+//! If `ARM64_IMAGE` is set, the worker runs that image.
 
 use anyhow::ensure;
 use qemu_tests::conformance::{Results, Suite, on_booted};
@@ -15,7 +17,9 @@ fn thirty_conformance_tests_pass() -> anyhow::Result<()> {
         tests.len()
     );
     let results = Results::open(test_dir.path())?;
-    on_booted("thirty", &Image::from_env()?, &suite, &tests, &results)?;
+    let (image, arm64) = (Image::from_env()?, Image::arm64_from_env()?);
+    let images = [&image, arm64.as_ref().unwrap_or(&image)];
+    on_booted("thirty", images, &suite, &tests, &results)?;
     test_dir.done();
     Ok(())
 }

@@ -17,7 +17,7 @@ use qemu_tests::disk_rig::{
     write_marker,
 };
 use qemu_tests::{
-    Machine, apply, empty_disk, kubectl, pods_ready, ready_kubeconfig, upgrade, wait_until_settled,
+    Machine, apply, kubectl, pods_ready, ready_kubeconfig, upgrade, wait_until_settled,
 };
 
 const BY_SERIAL: &str = "{mirror: {serial: second}}";
@@ -159,19 +159,10 @@ fn container_restarts(kubeconfig: &Path) -> anyhow::Result<String> {
 fn outdated_disk_is_never_trusted_and_a_new_disk_is_rebuilt() -> anyhow::Result<()> {
     let both = "{disk: {model: QEMU NVMe*}, mirror: {model: QEMU NVMe*}}";
     let mut rig = Rig::new("mirror-outdated", both)?;
-    empty_disk(&rig.first.file)?;
-    empty_disk(&rig.second.file)?;
-    let secrets = rig.secrets_path();
-    rig.attach_installer(&["--secrets", &secrets, "--machine", &rig.config_path()])?;
-    let mut machine = rig.power_on(&[&rig.first, &rig.second])?;
-    machine.console("cp1 will be mirrored on ", BOOT_TIMEOUT)?;
-    machine.console("cp1 is installed on ", BOOT_TIMEOUT)?;
-    machine.console(SERVING, BOOT_TIMEOUT)?;
-    rig.wait_for_disk(&machine, &rig.second, "in-sync")?;
+    let mut machine = rig.install_on_both_disks()?;
     machine.sh("test $(efibootmgr | grep -c ' machined') = 2", 60)?;
     write_marker(&mut machine, "old")?;
     machine.cut_power();
-    rig.server().usb_stick = None;
     let (first, second) = (&rig.first, &rig.second);
 
     let mut machine = rig.boot(&[second])?;

@@ -4,23 +4,9 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, TestDir, apply, kubectl, machinectl, restore_ready_cluster, reusable_control_plane,
+    Image, TestDir, ensure_pod_resolves_names, kubectl, machinectl, restore_ready_cluster,
+    reusable_control_plane,
 };
-
-const POD: &str = r#"
-apiVersion: v1
-kind: Pod
-metadata: {name: lookup}
-spec:
-  restartPolicy: Never
-  containers:
-    - name: main
-      image: localhost/machined/embedded:1
-      imagePullPolicy: Never
-      command: [/usr/bin/getent, hosts, kubernetes.default.svc]
-      volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]
-  volumes: [{name: usr, hostPath: {path: /usr}}]
-"#;
 
 /// The clock of a busy emulated machine lags the host's by some seconds.
 const MAX_CLOCK_ERROR_SECONDS: u64 = 60;
@@ -45,18 +31,7 @@ fn cluster_restored_from_a_vm_snapshot_has_the_current_time_and_runs_pods() -> a
 
         let pods = kubectl(&kubeconfig, &["get", "pods", "-o", "name"], 60)?;
         ensure!(pods.is_empty(), "an earlier test left {pods}");
-        apply(home, &kubeconfig, "pod.yaml", POD)?;
-        let succeeded = "--for=jsonpath={.status.phase}=Succeeded";
-        kubectl(
-            &kubeconfig,
-            &["wait", succeeded, "pod/lookup", "--timeout=-1s"],
-            400,
-        )?;
-        let log = kubectl(&kubeconfig, &["logs", "lookup"], 60)?;
-        ensure!(
-            log.starts_with("10.96.0.1 "),
-            "the DNS lookup returned {log:?}"
-        );
+        ensure_pod_resolves_names(home, &kubeconfig)?;
         machinectl(home, &["health", "-n", &node], 60)?;
         machine.cut_power();
         test_dir.done();

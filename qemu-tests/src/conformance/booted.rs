@@ -1,23 +1,21 @@
 //! Runs conformance tests on the cluster that the suite requires: two schedulable VMs, and a
 //! registry with the suite's images.
 
-use std::path::Path;
-
-use anyhow::{Context, ensure};
+use anyhow::Context;
 
 use super::results::Results;
 use super::run::{Target, run};
 use super::suite::{Suite, Test};
 use crate::{
-    Image, Lan, Machine, REGISTRY, Registry, Spec, TestDir, emulated, gen_config_to_boot,
-    gen_enrolment, kubectl, machinectl, put, ready_kubeconfig, wait_until_settled,
+    Image, Machine, REGISTRY, Registry, Spec, TestDir, TwoNodes, emulated, kubectl, machinectl,
+    ready_kubeconfig, wait_until_settled,
 };
 
-/// Boots a control plane and a worker, and runs the tests on them. `test_name` names the working
-/// directory.
+/// Boots a control plane and a worker from their images, and runs the tests on them. `test_name`
+/// names the working directory.
 pub fn on_booted(
     test_name: &str,
-    image: &Image,
+    [image, worker_image]: [&Image; 2],
     suite: &Suite,
     tests: &[Test],
     results: &Results,
@@ -25,28 +23,27 @@ pub fn on_booted(
     let (parallelism, shop) = (parallelism_from_env()?, TestDir::new(test_name)?);
     let home = shop.path();
     let programs = suite.folder.display().to_string();
-    let registry = Registry::filled_by(home, "conformance.sh", &[&programs])?;
-    let words = "--name demo --endpoint 10.5.0.11:6443 --control-planes cp1 --workers w1 \
-                 --cert-sans 127.0.0.1 --node-subnets 10.5.0.0/24 \
-                 --allow-scheduling-on-control-planes";
-    let words: Vec<_> = words.split_whitespace().collect();
-    let documents = gen_config_to_boot(home, "demo", &words)?;
-    let lan = Lan::new()?;
-    let boot = |name: &str, address: &str| {
-        let anchor = gen_enrolment(home, &documents, name)?;
+    let script = if image.architecture() == worker_image.architecture() {
+        "conformance.sh"
+    } else {
+        "conformance-mixed.sh"
+    };
+    let registry = Registry::filled_by(home, script, &[&programs])?;
+    let TwoNodes {
+        documents,
+        control_plane,
+        worker,
+    } = TwoNodes::generate(home, &machine_settings())?;
+    let boot = |image: &Image, spec: Spec| {
         let spec = Spec {
-            name: name.to_owned(),
-            credentials: vec![("machined.enrolment".to_owned(), anchor)],
-            lan: Some(lan.clone()),
             registry: Some(registry.port),
-            ..Spec::default()
+            ..spec
         };
-        configure_network(&documents.join(format!("{name}.yaml")), &spec, address)?;
         Machine::boot(image, &shop, &spec)
     };
-    let machines = [boot("cp1", "10.5.0.11")?, boot("w1", "10.5.0.12")?];
+    let machines = [boot(image, control_plane)?, boot(worker_image, worker)?];
     let enrol = |name: &str, machine: &Machine| {
-        machine.console("machined: maintenance", 120)?;
+        machine.console("machined: maintenance", 300)?;
         let node = format!("{name}={}", machine.api);
         let config = documents.join(format!("{name}.yaml")).display().to_string();
         machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
@@ -87,11 +84,8 @@ fn parallelism_from_env() -> anyhow::Result<usize> {
     })
 }
 
-/// Adds the network between the two machines to a config, and a registry mirror for all images.
-/// QEMU is configured so that the default route leads nowhere. The route is still needed: without
-/// it, the API server cannot connect to a Service address, and so cannot reach webhooks.
-fn configure_network(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(config)?;
+/// Returns the settings of both machines: a registry mirror for all images, and kubelet options.
+fn machine_settings() -> String {
     // Tests wait four minutes of host time for a volume to change, and one minute on a busy
     // emulated kubelet takes longer than that. The garbage collector tests fill half of the nodes'
     // pod capacity and allow only 90 s for collection.
@@ -100,21 +94,9 @@ fn configure_network(config: &Path, spec: &Spec, address: &str) -> anyhow::Resul
     } else {
         ""
     };
-    let machine = format!(
-        "machine:
-{kubelet}  network:
-    interfaces:
-      - {{hardwareAddress: \"{}\", addresses: [{address}/24]}}
-      - {{name: \"en*\", dhcp: true, routes: [{{to: default, via: 10.0.2.2}}]}}
-  containerd:
+    format!(
+        "{kubelet}  containerd:
     registryMirrors: {{\"*\": {{endpoints: [\"{REGISTRY}\"]}}}}
-",
-        spec.mac()
-    );
-    let wired = text.replacen("machine:\n", &machine, 1);
-    ensure!(
-        wired != text,
-        "the generated config does not have the expected layout"
-    );
-    put(config, &wired)
+"
+    )
 }
