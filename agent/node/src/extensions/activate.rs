@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use machine_config::Architecture;
 use machine_plan::extensions::{
     ActivatedExtension, ActivationAttempts, ActivationReport, ExtensionManifest, ExtensionSet,
     ExtensionState, ExtensionTrial, WorkingSet, describe_incompatibility,
@@ -238,7 +239,8 @@ async fn start_merged(report: &mut ActivationReport, manifests: &[ExtensionManif
 /// Makes the dynamic loader, systemd and udev read the merged files. Failures are only logged, because
 /// the checks of the modules and units show whether they matter.
 async fn prepare_system(manifests: &[ExtensionManifest], units: &[String]) {
-    if !files_below(manifests, "usr/lib/x86_64-linux-gnu/").is_empty() {
+    let libraries = format!("usr/lib/{}/", Architecture::NATIVE.triplet());
+    if !files_below(manifests, &libraries).is_empty() {
         run(&["ldconfig", "-X"], COMMAND_TIMEOUT).await;
     }
     let readers = [

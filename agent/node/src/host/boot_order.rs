@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use machine_config::Architecture;
 
 use self::menu::BootMenu;
 use crate::host::{firmware, programs};
@@ -63,10 +64,11 @@ async fn replace_entries(disks: &[impl AsRef<Path>]) -> anyhow::Result<Vec<Strin
     let before = read_menu().await?;
     let old = before.own_entries();
     let mut created: Vec<String> = Vec::new();
+    let loader_path = format!(r"\EFI\BOOT\{}", Architecture::NATIVE.boot_loader_file());
     for disk in disks {
         let disk = disk.as_ref().display().to_string();
         let entry = ["--create-only", "--disk", &disk, "--part", "1"];
-        let loader = ["--label", LABEL, "--loader", r"\EFI\BOOT\BOOTX64.EFI"];
+        let loader = ["--label", LABEL, "--loader", &loader_path];
         let listed = efibootmgr(&[&entry[..], &loader[..]].concat()).await?;
         let mut own = BootMenu::parse(&listed).own_entries().into_iter();
         let new = own.find(|number| !old.contains(number) && !created.contains(number));

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use machine_config::MachineRecoveryKey;
+use machine_config::{Architecture, MachineRecoveryKey};
 use machine_pki::RecoveryKey;
 use machine_plan::storage::encryption::{
     KeySlotStep, RECOVERY_SLOTS, RecoverySlotState, TpmSlotState, next_recovery_key_step,
@@ -197,7 +197,11 @@ impl LuksDevice {
         let mut arguments = vec![name.unwrap_or("--test-passphrase")];
         if name.is_some() {
             // dm-crypt keeps the AES implementation that it finds first. Not every CPU has this one.
-            let _ = programs::run("modprobe", &["aesni_intel"], "", TPM_TIMEOUT).await;
+            let module = match Architecture::NATIVE {
+                Architecture::X86_64 => "aesni_intel",
+                Architecture::Arm64 => "aes_ce_blk",
+            };
+            let _ = programs::run("modprobe", &[module], "", TPM_TIMEOUT).await;
             arguments.extend(OPEN_OPTIONS);
         }
         arguments.extend(key_options);

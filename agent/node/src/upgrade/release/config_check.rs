@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use machine_config::KubernetesVersion;
+use machine_config::{Architecture, KubernetesVersion};
 use machine_plan::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
 use machine_plan::upgrade::release::ReleaseManifest;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
@@ -29,10 +29,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The temporary mount point of the other version's `/usr`.
 const MOUNT_POINT: &str = "/run/machined/other-usr";
-
-/// The path of the dynamic loader, relative to `/usr`.
-const DYNAMIC_LOADER: &str = "lib/x86_64-linux-gnu/ld-linux-x86-64.so.2";
-const LIBRARY_DIR: &str = "lib/x86_64-linux-gnu";
 
 const KUBERNETES_VERSION: &str = "lib/kubernetes/version";
 
@@ -135,22 +131,18 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
             None => std::fs::read_to_string(at(KUBERNETES_VERSION))
                 .context("cannot read the Kubernetes version of the OS in the inactive slot")?,
         };
+        let libraries = at(&format!("lib/{}", Architecture::NATIVE.triplet()));
+        let loader = format!("{libraries}/{}", Architecture::NATIVE.dynamic_loader());
         let args = [
             "--library-path",
-            &at(LIBRARY_DIR),
+            &libraries,
             &at("bin/machined"),
             "accepts",
             kubernetes.trim(),
         ];
         let mut problems = Vec::new();
         for config in &configs {
-            let output = programs::run(
-                &at(DYNAMIC_LOADER),
-                &args,
-                config.text.expose(),
-                CHECK_TIMEOUT,
-            )
-            .await?;
+            let output = programs::run(&loader, &args, config.text.expose(), CHECK_TIMEOUT).await?;
             let result: ConfigCheckResult = serde_json::from_str(&output).context(
                 "cannot parse the output of machined accepts, the other OS version's config check",
             )?;
