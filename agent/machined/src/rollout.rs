@@ -6,6 +6,7 @@
 
 mod key_rotation;
 mod lead;
+pub mod releases;
 pub mod requests;
 mod trust;
 
@@ -13,8 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail};
-use machine_config::Role;
+use anyhow::bail;
 use machine_node::extensions::ExtensionStore;
 use machine_node::kube::{KubeApi, KubeClient, KubeError};
 use machine_node::ledger::{ConfigEntry, Ledger};
@@ -44,7 +44,7 @@ pub struct RolloutController {
     ledger: Arc<Ledger>,
     board: Arc<StatusBoard>,
     kube: Arc<KubeApi>,
-    /// This control plane's cached copy of the rollout's release.
+    /// This control plane's cached copies of the rollout's releases.
     pub release_cache: ReleaseCache,
     /// The extensions that this control plane keeps for all machines.
     pub extensions: ExtensionStore,
@@ -179,7 +179,10 @@ impl RolloutController {
             return Ok(());
         };
         // Any control plane may have to lead the rollout, so each needs its extensions.
-        if (rollout.extensions.builds.0.values()).any(|id| self.extensions.find(id).is_none()) {
+        if rollout
+            .extension_builds()
+            .any(|(_, _, id)| self.extensions.find(id).is_none())
+        {
             self.extensions.request_sync();
         }
         let term = state
@@ -221,7 +224,7 @@ impl RolloutController {
         }
     }
 
-    /// Fetches the release in the background while a rollout needs it, and deletes it afterwards.
+    /// Fetches the releases in the background while a rollout needs them, and deletes them afterwards.
     fn sync_release_cache(
         &self,
         entry: &Arc<ConfigEntry>,
@@ -233,14 +236,16 @@ impl RolloutController {
             state.fetch_error = fetched.err().map(|e| e.to_string());
         }
         match (needed, cache_guard) {
-            (Some(rollout), Some(cache_guard))
-                if self.release_cache.find_by_digest(&rollout.digest).is_none() =>
-            {
-                state.fetching.spawn(fetch_release(
-                    Arc::clone(entry),
-                    rollout.clone(),
-                    cache_guard,
-                ));
+            (Some(rollout), Some(cache_guard)) => {
+                let missing = releases::missing_digests(&self.release_cache, rollout);
+                if !missing.is_empty() {
+                    state.fetching.spawn(releases::fetch_releases(
+                        Arc::clone(entry),
+                        rollout.clone(),
+                        missing,
+                        cache_guard,
+                    ));
+                }
             }
             (Some(_), _) => {}
             (None, cache_guard) => {
@@ -251,37 +256,4 @@ impl RolloutController {
             }
         }
     }
-}
-
-/// Downloads the rollout's release from the first other control plane that has it.
-async fn fetch_release(
-    entry: Arc<ConfigEntry>,
-    rollout: Rollout,
-    cache_guard: ReleaseCacheWriter,
-) -> anyhow::Result<()> {
-    let (machines, own) = (
-        RolloutClient::new(&entry)?,
-        entry.bundle.config.hostname().as_str(),
-    );
-    let mut errors = Vec::new();
-    for other in rollout
-        .machines
-        .iter()
-        .filter(|machine| machine.role == Role::ControlPlane && machine.name != own)
-    {
-        match machines
-            .fetch_release(other, &rollout.digest, &cache_guard)
-            .await
-        {
-            Ok(()) => return Ok(()),
-            Err(why) => errors.push(format!(
-                "; cannot fetch the release from {}: {why}",
-                other.name
-            )),
-        }
-    }
-    Err(anyhow!(
-        "run machinectl rollout start with the same file to upload the release again{}",
-        errors.concat()
-    ))
 }

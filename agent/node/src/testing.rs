@@ -204,7 +204,7 @@ pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
     let part = |name: &str, content: &[u8], to| json!({ "name": name, "bytes": content.len(), "sha256": digest(content), "to": to });
     let id = "8484680c-9521-48c6-9c11-b0720656f69e";
     let manifest = json!({
-        "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
+        "format": 1, "product": "machined", "architecture": machine_config::Architecture::NATIVE, "version": version,
         "kubernetes": kubernetes_version(),
         "etcd": format!("v3.{}.1", machine_plan::upgrade::minor_versions::DEFAULT_EMBEDDED_ETCD_MINOR),
         "parts": [

@@ -6,6 +6,7 @@
 //! machines, calls [`plan_rollout_pass`], and writes the record unless someone else has changed it. Only
 //! after that write does the leader send requests to the machines (docs/decisions/0024).
 
+mod architectures;
 mod commands;
 mod extensions;
 mod gate;
@@ -25,6 +26,7 @@ mod tests;
 mod trust;
 mod worker_reboot;
 
+pub use architectures::{ARCHITECTURES_METADATA_KEY, ArchitectureFiles, MIXED_ROLLOUTS_FEATURE};
 pub use commands::{RolloutCommandError, RolloutControlCommand};
 pub use extensions::{ExtensionReport, ExtensionStep, RolloutExtensions};
 pub use gate::{EXTENDED_GATES_FEATURE, GateObjectCounts, GateState, ParseGateError, RolloutGate};

@@ -3,17 +3,26 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::problem::ValueError;
+
+/// The prefix of the entry in an agent's list of features that names the machine's architecture.
+const FEATURE_PREFIX: &str = "architecture=";
 
 /// The CPU architecture of a machine, an image, a release or an extension.
 ///
 /// The default is x86-64, because agents and files from before arm64 support state no architecture.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub enum Architecture {
     /// 64-bit Intel and AMD processors.
     #[default]
+    #[serde(rename = "x86-64")]
     X86_64,
     /// 64-bit Arm processors.
+    #[serde(rename = "arm64")]
     Arm64,
 }
 
@@ -81,6 +90,37 @@ impl Architecture {
             Self::Arm64 => "BOOTAA64.EFI",
         }
     }
+
+    /// Returns the entry with which an agent reports this architecture in its list of features.
+    #[must_use]
+    pub fn to_feature(self) -> String {
+        format!("{FEATURE_PREFIX}{self}")
+    }
+
+    /// Returns the architecture in an agent's list of features.
+    #[must_use]
+    pub fn from_features(features: &[String]) -> Self {
+        let mut names = features
+            .iter()
+            .filter_map(|feature| feature.strip_prefix(FEATURE_PREFIX));
+        names.find_map(|name| name.parse().ok()).unwrap_or_default()
+    }
+
+    /// Returns why this machine refuses a file that is built for `built_for`, if it does. `kind` is
+    /// "release" or "extension".
+    #[must_use]
+    pub fn describe_mismatch(self, kind: &str, built_for: Self) -> Option<String> {
+        (self != built_for).then(|| {
+            format!("the {kind} is built for CPU architecture {built_for}, but this machine is {self}: use the {kind} for {self}")
+        })
+    }
+
+    /// Joins architectures for a message, as in "x86-64 and arm64".
+    #[must_use]
+    pub fn join(architectures: impl IntoIterator<Item = Self>) -> String {
+        let names: Vec<_> = architectures.into_iter().map(Self::name).collect();
+        names.join(" and ")
+    }
 }
 
 impl fmt::Display for Architecture {
@@ -136,6 +176,22 @@ mod tests {
             loaders.collect::<Vec<_>>(),
             Architecture::ALL.map(Architecture::boot_loader_file)
         );
+    }
+
+    #[test]
+    fn architecture_survives_json_and_features_and_an_older_agent_is_x86_64() {
+        for architecture in Architecture::ALL {
+            assert_eq!(
+                serde_json::to_value(architecture).unwrap(),
+                architecture.name()
+            );
+            let features = ["sealed-rollouts".to_owned(), architecture.to_feature()];
+            assert_eq!(Architecture::from_features(&features), architecture);
+            assert_eq!(
+                Architecture::from_features(&features[..1]),
+                Architecture::X86_64
+            );
+        }
     }
 
     #[test]

@@ -14,17 +14,20 @@ mod install;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use machine_config::Architecture;
 use machine_config::ConfigBundle;
 use machine_node::ledger::{ConfigSubmission, Ledger};
 use machine_node::provision::install::Installer;
 use machine_node::provision::sources::DiscoveredConfig;
 use machine_plan::reconcile::config_change::takeover::check_etcd_version_is_available;
+use machine_plan::rollout::ARCHITECTURES_METADATA_KEY;
 use machine_plan::upgrade::minor_versions::PinnedVersions;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
@@ -253,6 +256,24 @@ impl EnrolmentService for EnrolmentHandler {
                 "cannot install to disk: the client must first prove that it knows the enrolment code",
             ));
         }
+        // A machine without a config has no Version call, so this call reports its architecture.
+        let mut result = self.list_disks_or_install(&peer, request).await;
+        let metadata = match &mut result {
+            Ok(response) => response.metadata_mut(),
+            Err(status) => status.metadata_mut(),
+        };
+        let architecture = MetadataValue::from_static(Architecture::NATIVE.name());
+        metadata.insert(ARCHITECTURES_METADATA_KEY, architecture);
+        result
+    }
+}
+
+impl EnrolmentHandler {
+    async fn list_disks_or_install(
+        &self,
+        peer: &Peer,
+        request: Request<v1::InstallRequest>,
+    ) -> Result<Response<install::InstallResponses>, Status> {
         let installer = self.installer.as_ref().ok_or_else(|| {
             Status::failed_precondition(
                 "cannot install because this machine already runs from its disk: send its config with machinectl apply-config",
@@ -260,7 +281,7 @@ impl EnrolmentService for EnrolmentHandler {
         })?;
         let request = request.into_inner();
         let is_dry_run = request.dry_run || request.document.is_empty();
-        let record = AuditRecord::new(&peer, "Install");
+        let record = AuditRecord::new(peer, "Install");
         let responses = install::handle_install(installer, request, peer.audit_name()).await;
         match &responses {
             Err(status) => self.audit.log_best_effort(record.with_error(status)).await,
@@ -269,9 +290,7 @@ impl EnrolmentService for EnrolmentHandler {
         }
         responses.map(Response::new)
     }
-}
 
-impl EnrolmentHandler {
     async fn enrol(
         &self,
         peer: &Peer,

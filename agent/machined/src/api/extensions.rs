@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use machine_config::Architecture;
 use machine_node::extensions::{
     Receipt, ReceiveExtensionError, VerifiedExtension, build_to_proto, image_chunk, status_to_proto,
 };
@@ -40,7 +41,7 @@ impl ExtensionApi {
         Self { context, downloads }
     }
 
-    /// Verifies the signature, and checks that the image fits.
+    /// Verifies the signature, and checks the architecture and the free space.
     fn check_upload(&self, header: v1::ExtensionHeader) -> Result<VerifiedExtension, Status> {
         let ApiContext {
             ledger,
@@ -62,9 +63,16 @@ impl ExtensionApi {
         let keys = control
             .installed_versions()
             .trusted_keys(&entry.bundle.config);
+        // A control plane keeps the builds of all architectures for other machines.
+        let is_for_own_use = header.activate || !entry.bundle.config.role().is_control_plane();
         let extension = keys.verify_extension(header);
         let extension =
             extension.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let mismatch =
+            Architecture::NATIVE.describe_mismatch("extension", extension.manifest.architecture);
+        if let Some(why) = mismatch.filter(|_| is_for_own_use) {
+            return Err(Status::failed_precondition(why));
+        }
         match extensions.describe_insufficient_space(extension.manifest.image.bytes) {
             Some(why) if extensions.find(&extension.id).is_none() => {
                 Err(Status::failed_precondition(why))

@@ -183,6 +183,7 @@ impl KeyRotationService for KeyRotationApi {
         let goals = goals.collect::<Result<BTreeMap<_, _>, _>>()?;
         let rollout = RolloutRequest {
             extensions: Default::default(),
+            other_architectures: Default::default(),
             version: context.control.installed_versions().running,
             digest: String::new(),
             target_minors: TargetMinorVersions::default(),

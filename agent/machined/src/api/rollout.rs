@@ -1,17 +1,12 @@
 //! The gRPC handlers that start, inspect, pause, resume and abort a cluster-wide rollout.
 
 pub(super) mod messages;
+mod orders;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_node::extensions::build_to_proto;
 use machine_node::time::now_ms;
-use machine_plan::extensions::{ExtensionSet, StoredExtension};
-use machine_plan::formats::digest::digest;
-use machine_plan::rollout::{
-    RolloutControlCommand, RolloutExtensions, RolloutRequest, TargetMinorVersions,
-};
-use machine_plan::upgrade::release::ReleaseManifest;
+use machine_plan::rollout::{RolloutControlCommand, RolloutRequest, TargetMinorVersions};
 use machined_proto::v1;
 use machined_proto::v1::rollout_service_server::RolloutService;
 use machined_proto::v1::start_rollout_request::Part;
@@ -20,12 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::audit::AuditRecord;
-use super::etcd::operations::UPLOAD_IDLE_TIMEOUT;
 use super::{ApiContext, peer_of, run_to_completion};
 use crate::rollout::requests::RolloutStartOutcome;
-
-/// The most extension builds in one rollout.
-const MAX_EXTENSIONS: usize = 256;
 
 pub(super) struct RolloutApi(pub ApiContext);
 
@@ -65,36 +56,6 @@ impl RolloutApi {
     }
 }
 
-/// Validates the builds of a rollout request. `level` is that of the rollout's OS version.
-fn rollout_extensions(
-    context: &ApiContext,
-    level: String,
-    files: &[v1::ExtensionFile],
-    dry_run: bool,
-) -> Result<RolloutExtensions, Status> {
-    let builds: ExtensionSet = files.iter().map(|file| (&file.name, &file.id)).collect();
-    if builds.0.len() != files.len() || files.len() > MAX_EXTENSIONS {
-        return Err(Status::invalid_argument(format!(
-            "a rollout takes up to {MAX_EXTENSIONS} extensions, each with a valid ID and a name of its own"
-        )));
-    }
-    for file in files {
-        let is_same = |build: StoredExtension| build.name == file.name && build.level == file.level;
-        let why = if file.level != level {
-            format!("is not built for the rollout's OS version, which has level {level}")
-        } else if !dry_run && !context.extensions.find(&file.id).is_some_and(is_same) {
-            "is not stored on this control plane: send it with PutExtension first".to_owned()
-        } else {
-            continue;
-        };
-        return Err(Status::failed_precondition(format!(
-            "the extension {} {why}",
-            file.name
-        )));
-    }
-    Ok(RolloutExtensions { level, builds })
-}
-
 #[tonic::async_trait]
 impl RolloutService for RolloutApi {
     type StartRolloutStream = BoxStream<'static, Result<v1::StartRolloutResponse, Status>>;
@@ -105,57 +66,33 @@ impl RolloutService for RolloutApi {
         request: Request<Streaming<v1::StartRolloutRequest>>,
     ) -> RpcResult<Self::StartRolloutStream> {
         let (context, peer) = (self.0.clone(), peer_of(&request)?);
+        let announced = orders::announced_architectures(request.metadata())?;
         let mut messages = request.into_inner();
-        let first = tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, messages.message()).await;
-        let first = first.map_err(|_| {
-            Status::deadline_exceeded(
-                "timed out waiting for the client to send the rollout request",
-            )
-        })??;
-        let Some(Part::Order(start_request)) = first.and_then(|first| first.part) else {
-            return Err(Status::invalid_argument(
-                "the first message of the StartRollout stream must contain the rollout request",
-            ));
-        };
-        let mut head = start_request.release.unwrap_or_default();
+        let start_request = orders::receive_order(&mut messages).await?;
+        let mut all_orders = vec![start_request.clone()];
+        while all_orders.len() < announced.len() {
+            all_orders.push(orders::receive_order(&mut messages).await?);
+        }
+        let dry_run = start_request.release.is_some_and(|head| head.dry_run);
         let minors = messages::parse_target_minors(&start_request.kubernetes, &start_request.etcd)
             .map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let manifest = if head.manifest.is_empty()
-            && (minors.last_upgrade_per_component().next().is_some()
-                || !start_request.extensions.is_empty())
-        {
-            None
-        } else {
-            Some(
-                ReleaseManifest::parse(&head.manifest)
-                    .map_err(|e| Status::failed_precondition(e.to_string()))?,
-            )
-        };
+        let has_minors = minors.last_upgrade_per_component().next().is_some();
         let system = context.control.installed_versions();
-        let (version, level) = match &manifest {
-            Some(manifest) => (manifest.version, manifest.extension_level.clone()),
-            None => (system.running, system.level),
+        let control_plane = orders::ControlPlaneFiles {
+            level: &system.level,
+            stored: &context.extensions.list(),
         };
-        let extensions =
-            rollout_extensions(&context, level, &start_request.extensions, head.dry_run)?;
-        // The leader fills each machine's gaps from its own store.
-        let stored = context.extensions.list().into_iter();
-        let stored = stored.filter(|build| {
-            build.level == extensions.level && !extensions.builds.0.contains_key(&build.name)
-        });
-        head.coming_extensions = stored
-            .map(|build| build_to_proto(&build))
-            .chain(start_request.extensions)
-            .collect();
-        let rollout_request = RolloutRequest {
+        let (files, releases) =
+            control_plane.validate(all_orders, &announced, has_minors, dry_run)?;
+        let manifest = releases.first().map(|release| &release.manifest);
+        let version = manifest.map_or(system.running, |manifest| manifest.version);
+        let mut rollout_request = RolloutRequest {
             version,
-            extensions,
-            digest: manifest
-                .as_ref()
-                .map(|_| digest(&head.manifest))
-                .unwrap_or_default(),
+            extensions: Default::default(),
+            digest: String::new(),
+            other_architectures: Default::default(),
             target_minors: TargetMinorVersions {
-                release: manifest.as_ref().map(ReleaseManifest::bundled_minors),
+                release: manifest.map(|manifest| manifest.bundled_minors()),
                 ..minors
             },
             requested_by: peer.audit_name(),
@@ -165,6 +102,9 @@ impl RolloutService for RolloutApi {
             except: start_request.except,
             retry: start_request.retry,
         };
+        for (architecture, files) in files {
+            rollout_request.set_files(architecture, files);
+        }
         let blobs = messages.map(|message| match message?.part {
             Some(Part::Blob(blob)) => Ok(blob),
             _ => Ok(Vec::new()),
@@ -180,14 +120,13 @@ impl RolloutService for RolloutApi {
                     ..Default::default()
                 })))
             };
-            let started = Box::pin(context.rollouts.start(
-                rollout_request,
-                manifest.as_ref(),
-                &head,
-                blobs,
-                step,
-            ))
-            .await;
+            let started =
+                Box::pin(
+                    context
+                        .rollouts
+                        .start(rollout_request, &releases, dry_run, blobs, step),
+                )
+                .await;
             let record = match &started {
                 Ok(RolloutStartOutcome::Refused(reasons)) => record.with_error(
                     &Status::failed_precondition(reasons.first().cloned().unwrap_or_default()),
@@ -196,7 +135,7 @@ impl RolloutService for RolloutApi {
                 Err(status) => record.with_error(status),
             };
             let started = match started {
-                _ if head.dry_run => started,
+                _ if dry_run => started,
                 Ok(RolloutStartOutcome::New(_) | RolloutStartOutcome::AlreadyOpen(_)) => {
                     context.audit.log_change(record).await.and(started)
                 }
@@ -208,7 +147,7 @@ impl RolloutService for RolloutApi {
             let gates = match &started {
                 Ok(
                     RolloutStartOutcome::New(rollout) | RolloutStartOutcome::AlreadyOpen(rollout),
-                ) if head.dry_run => context.rollouts.describe_wait_for_gates(rollout).await,
+                ) if dry_run => context.rollouts.describe_wait_for_gates(rollout).await,
                 _ => Vec::new(),
             };
             let answer = |started| v1::StartRolloutResponse {

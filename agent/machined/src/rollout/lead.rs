@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use machine_config::Architecture;
 use machine_node::extensions::ExtensionStore;
 use machine_node::kube::KubeClient;
 use machine_node::time::now_ms;
@@ -35,8 +36,7 @@ const ROTATION_GATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// still be writing a release from the previous leader.
 const STAGING_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The files that the leader sends to machines.
-#[derive(Clone)]
+/// The files that the leader sends to the machines of one CPU architecture.
 struct RolloutFiles {
     release: Option<(ReleaseCache, CachedRelease)>,
     store: ExtensionStore,
@@ -45,7 +45,7 @@ struct RolloutFiles {
 
 /// The state that this control plane keeps while it leads one rollout.
 pub(super) struct RolloutLeaderState {
-    /// Identifies the rollout by its release digest and start time.
+    /// Identifies the rollout by its x86-64 release's digest and start time.
     rollout_id: (String, i64),
     passes: usize,
     /// When the last pass ran that was written to the rollout record.
@@ -114,10 +114,11 @@ impl RolloutLeaderState {
             ),
             reports
         );
-        let (release, now) = (
-            rollouts.release_cache.find_by_digest(&before.digest),
-            Instant::now(),
-        );
+        let cached = |(architecture, digest)| {
+            Some((architecture, rollouts.release_cache.find_by_digest(digest)?))
+        };
+        let releases: BTreeMap<_, _> = before.releases().into_iter().filter_map(cached).collect();
+        let now = Instant::now();
         let mut observed = RolloutObservation {
             now: now_ms() / 1000,
             clock_unconfirmed: !machine_node::host::clock::is_synchronized(),
@@ -128,7 +129,7 @@ impl RolloutLeaderState {
             outcomes: self.outcomes.clone(),
             reports: reports.into_iter().collect(),
             preparing: self.preparing.keys().cloned().collect(),
-            release_error: release.is_none().then(|| {
+            release_error: (releases.len() < before.releases().len()).then(|| {
                 fetch_error
                     .unwrap_or(
                         "the rollout leader is fetching the OS release from another control plane",
@@ -178,10 +179,11 @@ impl RolloutLeaderState {
         self.outcomes.clear();
 
         publish_changes(rollouts, before, &next.rollout);
-        let files = RolloutFiles {
-            release: release.map(|release| (rollouts.release_cache.clone(), release)),
+        let files = |architecture| RolloutFiles {
+            release: (releases.get(&architecture))
+                .map(|release| (rollouts.release_cache.clone(), release.clone())),
             store: rollouts.extensions.clone(),
-            extensions: next.rollout.extensions.clone(),
+            extensions: next.rollout.extensions_for(architecture).clone(),
         };
         self.execute_effects(machines, &next, files).await;
         Ok(())
@@ -191,7 +193,7 @@ impl RolloutLeaderState {
         &mut self,
         machines: &RolloutClient,
         next: &RolloutPassPlan,
-        files: RolloutFiles,
+        files: impl Fn(Architecture) -> RolloutFiles,
     ) {
         let (rollout, mut requests) = (&next.rollout, Vec::new());
         for effect in &next.effects {
@@ -204,12 +206,16 @@ impl RolloutLeaderState {
             };
             let step = rollout.current_step(machine);
             let request = match effect {
-                RolloutEffect::Prepare { generation, .. } => {
+                RolloutEffect::Prepare {
+                    generation,
+                    architecture,
+                    ..
+                } => {
                     let task = prepare_machine(
                         machines.clone(),
                         machine.clone(),
                         step,
-                        files.clone(),
+                        files(*architecture),
                         *generation,
                     );
                     self.preparing.insert(

@@ -1,6 +1,7 @@
 //! Handles user requests to start, pause, resume and abort a rollout. Error messages are shown to
 //! the user.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +14,10 @@ use machine_plan::rollout::{
     EXTENDED_GATES_FEATURE, MachineAndNodeList, Rollout, RolloutControlCommand, RolloutRequest,
     RolloutSettings,
 };
-use machine_plan::upgrade::release::ReleaseManifest;
-use machined_proto::v1::UpgradeWish;
 use tonic::Status;
 
 use super::RolloutController;
+use super::releases::{OfferedRelease, missing_digests, receive_releases};
 
 /// How many machines run their rollout preflight checks concurrently.
 const MAX_CONCURRENT_PREFLIGHTS: usize = 32;
@@ -122,14 +122,14 @@ impl RolloutController {
         rollout
     }
 
-    /// Starts a rollout: runs the preflight checks on every machine, caches the release if there is
-    /// one, and writes the rollout record. `on_progress` receives the current step and the
+    /// Starts a rollout: runs the preflight checks on every machine, caches the releases that it
+    /// needs, and writes the rollout record. `on_progress` receives the current step and the
     /// percentage of the release received.
     pub async fn start(
         &self,
         request: RolloutRequest,
-        manifest: Option<&ReleaseManifest>,
-        head: &UpgradeWish,
+        releases: &[OfferedRelease],
+        dry_run: bool,
         blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
         on_progress: impl Fn(&str, u32),
     ) -> Result<RolloutStartOutcome, Status> {
@@ -138,24 +138,16 @@ impl RolloutController {
             .await
             .map_err(to_status)?;
         let last = before.as_ref().map(|stored| &stored.rollout);
-        let open = last.filter(|one| {
-            manifest.is_some() && one.digest == request.digest && !one.phase.has_ended()
-        });
+        let open = last.filter(|one| one.is_repeated_by(&request));
         let (started, mut refused) = match open.cloned() {
-            Some(open)
-                if head.dry_run || self.release_cache.find_by_digest(&open.digest).is_some() =>
-            {
+            Some(open) if dry_run || missing_digests(&self.release_cache, &open).is_empty() => {
                 return Ok(RolloutStartOutcome::AlreadyOpen(open));
             }
             Some(open) => (Some(RolloutStartOutcome::AlreadyOpen(open)), Vec::new()),
             None => {
                 on_progress("running preflight checks", 0);
                 let (rollout, refused) = Box::pin(run_preflight_checks(
-                    &entry,
-                    &client,
-                    request,
-                    manifest.map(|_| head),
-                    last,
+                    &entry, &client, request, releases, last,
                 ))
                 .await?;
                 (rollout.map(RolloutStartOutcome::New), refused)
@@ -168,26 +160,43 @@ impl RolloutController {
                 "this control plane is already receiving an OS release for a rollout: try again when it has finished",
             )
         })?;
+        let rollout = match &started {
+            Some(RolloutStartOutcome::New(rollout) | RolloutStartOutcome::AlreadyOpen(rollout)) => {
+                Some(rollout.clone())
+            }
+            _ => None,
+        };
+        let needed: Vec<_> = (releases.iter())
+            .filter(|release| {
+                rollout
+                    .as_ref()
+                    .is_none_or(|rollout| release.is_needed_by(rollout))
+            })
+            .map(|release| &release.manifest)
+            .collect();
         let (hostname, space_problem) = (
             entry.bundle.config.hostname(),
-            manifest.and_then(|manifest| cache_guard.describe_insufficient_disk_space(manifest)),
+            cache_guard.describe_insufficient_disk_space(&needed),
         );
         refused.extend(space_problem.map(|why| {
             format!(
                 "{hostname} cannot cache the rollout's OS release for the other machines: {why}"
             )
         }));
-        let Some(started) = started.filter(|_| refused.is_empty()) else {
+        let Some((started, rollout)) = started.zip(rollout).filter(|_| refused.is_empty()) else {
             return Ok(RolloutStartOutcome::Refused(refused));
         };
-        if head.dry_run {
+        if dry_run {
             return Ok(started);
         }
-        if manifest.is_some() {
-            cache_guard
-                .receive_and_replace(head, blobs, |percent| on_progress("receiving", percent))
-                .await?;
-        }
+        Box::pin(receive_releases(
+            &cache_guard,
+            releases,
+            &rollout,
+            blobs,
+            on_progress,
+        ))
+        .await?;
         self.wake.wake();
         match started {
             RolloutStartOutcome::New(rollout) => self.write_new(&client, rollout, before).await,
@@ -306,7 +315,7 @@ async fn run_preflight_checks(
     entry: &Arc<ConfigEntry>,
     client: &KubeClient,
     request: RolloutRequest,
-    head: Option<&UpgradeWish>,
+    releases: &[OfferedRelease],
     before: Option<&Rollout>,
 ) -> Result<(Option<Rollout>, Vec<String>), Status> {
     let machines =
@@ -314,14 +323,16 @@ async fn run_preflight_checks(
     let listing = cluster::list_machines(client, machines.list_dedicated_etcd_machines(&[]).await)
         .await
         .map_err(|e| Status::unavailable(e.to_string()))?;
-    let release = head.map(|head| (head, request.version));
+    let heads: BTreeMap<_, _> = (releases.iter())
+        .map(|release| (release.manifest.architecture, &release.head))
+        .collect();
     let reports = listing.machines.iter().map(async |one| {
         (
             one.name.clone(),
             machines
                 .run_preflight_checks(
                     (&one.name, one.role, one.address),
-                    release,
+                    (&heads, request.version),
                     &request.target_minors,
                 )
                 .await,

@@ -13,6 +13,7 @@ pub fn build_to_proto(build: &StoredExtension) -> v1::ExtensionFile {
         bytes,
         received_ms,
         requested_ms: _,
+        is_foreign: _,
     } = build.clone();
     v1::ExtensionFile {
         name,
@@ -41,6 +42,8 @@ pub fn build_from_proto(file: v1::ExtensionFile) -> StoredExtension {
         bytes,
         received_ms,
         requested_ms: None,
+        // Only the manifest has the architecture, so this is known once the build is stored.
+        is_foreign: false,
     }
 }
 

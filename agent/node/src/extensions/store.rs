@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use data_encoding::HEXLOWER;
 use futures_util::{Stream, StreamExt};
+use machine_config::Architecture;
 use machine_plan::extensions::{
     ExtensionImage, ExtensionManifest, StoredExtension, insufficient_space_for_extension,
     is_extension_id,
@@ -143,14 +144,18 @@ impl ExtensionStore {
         })
     }
 
-    /// Returns a stored build's manifest if a trusted key has signed it.
+    /// Returns a stored build's manifest if a trusted key has signed it and this machine can run it.
     pub fn verified_manifest(
         &self,
         id: &str,
         keys: &TrustedKeys,
     ) -> anyhow::Result<ExtensionManifest> {
         let header = self.header(id).context("its file is not on this machine")?;
-        Ok(keys.verify_extension(header)?.manifest)
+        let manifest = keys.verify_extension(header)?.manifest;
+        match Architecture::NATIVE.describe_mismatch("extension", manifest.architecture) {
+            Some(why) => bail!(why),
+            None => Ok(manifest),
+        }
     }
 
     /// Reads a build back from the disk. A damaged build is deleted, so that it is fetched again.
@@ -234,6 +239,7 @@ impl ExtensionStore {
             version: manifest.version.clone(),
             level: manifest.level.clone(),
             bytes: manifest.image.bytes,
+            is_foreign: manifest.architecture != Architecture::NATIVE,
             ..StoredExtension::default()
         };
         write_json(

@@ -107,6 +107,8 @@ pub struct NodeStatus {
 pub struct NodeInfo {
     pub os_image: String,
     pub kubelet_version: String,
+    /// The CPU architecture by its name in Go, such as `amd64`.
+    pub architecture: String,
 }
 
 /// One entry of a Node's or a Pod's `status.conditions`.

@@ -26,7 +26,7 @@ pub fn signed_extension(
     image: &[u8],
 ) -> ExtensionHeader {
     let manifest = json!({
-        "format": 1, "product": "machined-extension", "architecture": "x86-64", "name": name, "version": "1", "level": level,
+        "format": 1, "product": "machined-extension", "architecture": machine_config::Architecture::NATIVE, "name": name, "version": "1", "level": level,
         "image": { "bytes": image.len(), "sha256": digest(image), "hashOffset": 1, "rootHash": digest(image) },
     });
     let (manifest, keys) = (

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_config::{is_extension_name, is_label_value};
+use machine_config::{Architecture, is_extension_name, is_label_value};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -10,7 +10,6 @@ use super::set::is_extension_id;
 
 const FORMAT: u32 = 1;
 const PRODUCT: &str = "machined-extension";
-const ARCHITECTURE: &str = "x86-64";
 
 /// The manifest lists every file, and must fit into one gRPC message.
 pub const MAX_MANIFEST_BYTES: usize = 1 << 20;
@@ -24,7 +23,7 @@ const MAX_LIST_LENGTH: usize = 64;
 pub struct ExtensionManifest {
     pub format: u32,
     pub product: String,
-    pub architecture: String,
+    pub architecture: Architecture,
     pub name: String,
     /// A version for people, which is also the value of the node label.
     pub version: String,
@@ -123,7 +122,6 @@ impl ExtensionManifest {
         };
         let is_handler = |name: &String| is_extension_name(name) && name != "runc";
         let fields = [
-            ("architecture", self.architecture == ARCHITECTURE),
             ("name", is_extension_name(&self.name)),
             ("version", is_label_value(&self.version)),
             (

@@ -21,6 +21,9 @@ pub struct StoredExtension {
     /// When this machine was last told to use this build. `None` if it only keeps the build.
     #[serde(default)]
     pub requested_ms: Option<i64>,
+    /// Whether the build is for another CPU architecture. Only control planes store such builds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_foreign: bool,
 }
 
 /// The set with which an OS version last passed its health checks, or was first activated.

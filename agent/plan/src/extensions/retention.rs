@@ -9,6 +9,10 @@ use super::{ExtensionState, StoredExtension};
 /// received levels for other machines. Other machines keep one, for an upgrade that is on its way.
 const SHARED_LEVELS: usize = 4;
 
+/// Replaces [`SHARED_LEVELS`] in a cluster with two CPU architectures. Each architecture has its own
+/// levels, and the two OS versions of the other architecture are not among a control plane's own.
+const SHARED_LEVELS_IN_MIXED_CLUSTER: usize = 2 * SHARED_LEVELS + 2;
+
 /// kubelet evicts pods when less than a tenth of the state partition is free.
 const EVICTION_THRESHOLD_DIVISOR: u64 = 10;
 const RESERVED_BYTES: u64 = 256 << 20;
@@ -39,7 +43,12 @@ impl ExtensionState {
         let mut newest_first: Vec<_> = self.stored.iter().collect();
         newest_first.sort_by_key(|build| Reverse((build.received_ms, &build.id)));
         let mut levels = BTreeSet::from([self.level.as_str(), inactive_level]);
-        let limit = levels.len() + if is_control_plane { SHARED_LEVELS } else { 1 };
+        let shared = if self.stored.iter().any(|build| build.is_foreign) {
+            SHARED_LEVELS_IN_MIXED_CLUSTER
+        } else {
+            SHARED_LEVELS
+        };
+        let limit = levels.len() + if is_control_plane { shared } else { 1 };
         for build in &newest_first {
             if levels.len() < limit {
                 levels.insert(&build.level);

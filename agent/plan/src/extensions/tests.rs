@@ -351,6 +351,20 @@ fn checks_of_extensions_are_stored_where_older_agents_ignore_them() {
     assert_eq!(with_checks, stored([].into()));
 }
 
+#[test]
+fn control_plane_keeps_as_many_releases_of_two_architectures_as_of_one() {
+    let mut state = running();
+    state.stored.extend((2..=13).map(|n| StoredExtension {
+        is_foreign: n % 2 == 0,
+        ..build("zfs", &format!("level {n}"), n)
+    }));
+    let unused = state.unused_builds("", true).into_iter();
+    let unused: Vec<_> = unused.map(|build| build.level.as_str()).collect();
+    assert_eq!(unused, ["level 2", "level 3"]);
+    let native = serde_json::to_string(&build("zfs", OLD, 1)).unwrap();
+    assert!(!native.contains("isForeign"), "{native}");
+}
+
 fn manifest(name: &str) -> serde_json::Value {
     json!({
         "format": 1, "product": "machined-extension", "architecture": "x86-64", "name": name, "version": "1", "level": OLD,
@@ -377,7 +391,11 @@ fn manifest_with_a_value_that_could_escape_its_path_or_command_is_refused() {
             json!({ "runc": { "runtimeType": "x" } }),
             "field runtimeHandlers",
         ),
-        ("architecture", json!("arm64"), "field architecture"),
+        (
+            "architecture",
+            json!("riscv64"),
+            "expected `x86-64` or `arm64`",
+        ),
         ("format", json!(2), "use a newer release"),
         ("product", json!("machined"), "not an extension"),
         (

@@ -107,6 +107,20 @@ impl RolloutExtensions {
         ))
     }
 
+    /// Returns a message if the machine names one of the builds, but runs an OS of another level.
+    pub(super) fn describe_wrong_level(&self, report: &ExtensionReport) -> Option<String> {
+        let name = report
+            .wanted
+            .iter()
+            .find(|name| self.builds.0.contains_key(*name))?;
+        (report.level != self.level).then(|| {
+            truncate_note(&format!(
+                "the extension {name} is built for level {}, but the machine needs level {}",
+                self.level, report.level
+            ))
+        })
+    }
+
     /// Whether the machine would boot the step's set next.
     pub(super) fn is_delivered_to(&self, report: &ExtensionReport) -> bool {
         self.target_for(report)

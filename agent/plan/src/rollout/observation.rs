@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use machine_config::Role;
+use machine_config::{Architecture, Role};
 
 use super::{ExtensionReport, MachineProgress, MachineUpgradeState, Rollout, RotationReport};
 use crate::formats::os_version::OsVersion;
@@ -48,7 +48,7 @@ pub struct RolloutObservation {
     pub reports: BTreeMap<String, Result<MachineStatusReport, String>>,
     /// The names of the machines on which the release is currently being staged.
     pub preparing: BTreeSet<String>,
-    /// The reason why the leader does not have the release file, if it is missing.
+    /// The reason why the leader does not have all release files, if any is missing.
     pub release_error: Option<String>,
     /// The result of checking the gates, if they were checked in this pass. The error explains why
     /// a gate is closed.
@@ -73,6 +73,8 @@ pub struct ListedMachine {
     pub role: Role,
     /// The IP address at which the machine's agent is reached, if known.
     pub address: Option<IpAddr>,
+    /// The CPU architecture that the machine's Node reports, if any.
+    pub architecture: Option<Architecture>,
 }
 
 /// The status that a machine reports to the rollout's leader.
@@ -101,6 +103,9 @@ pub struct MachineStatusReport {
     /// The machine's progress in a key rotation, if it was requested and the agent reports it.
     pub rotation: Option<RotationReport>,
     pub extensions: ExtensionReport,
+    pub architecture: Architecture,
+    /// Whether the machine's agent reports [`MIXED_ROLLOUTS_FEATURE`](super::MIXED_ROLLOUTS_FEATURE).
+    pub supports_mixed_rollouts: bool,
 }
 
 /// The state of a machine's most recent trial boot of a new OS version.

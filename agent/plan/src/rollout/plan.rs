@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use machine_config::RotationScope;
+use machine_config::{Architecture, RotationScope};
 
 use super::observation::RolloutObservation;
 use super::progress::{self, ProgressContext, ProgressEvent};
@@ -35,6 +35,8 @@ pub enum RolloutEffect {
         machine: String,
         /// The generation of the machine's active config.
         generation: u64,
+        /// The machine's CPU architecture, which selects the release and the extensions.
+        architecture: Architecture,
     },
     /// Starts the action of the machine's current step, such as a reboot into the staged release.
     Upgrade {
@@ -135,14 +137,22 @@ impl RolloutPassPlan {
         for index in 0..rollout.machines.len() {
             let has_release = rollout.installs_os_release();
             let step = rollout.current_step(&rollout.machines[index]);
+            // Without a report, nothing that depends on the architecture is evaluated.
+            let architecture = match observed.reports.get(&rollout.machines[index].name) {
+                Some(Ok(report)) => report.architecture,
+                _ => Architecture::default(),
+            };
+            let missing_release = rollout.describe_missing_release(architecture);
+            let extensions = rollout.extensions_for(architecture).clone();
             let machine = &mut rollout.machines[index];
             let context = ProgressContext {
                 version: rollout.version,
                 has_release,
+                missing_release,
                 step,
                 earlier_steps: (rollout.steps.get(..machine.step.saturating_sub(1)))
                     .unwrap_or_default(),
-                extensions: &rollout.extensions,
+                extensions: &extensions,
                 options: &rollout.options,
                 elapsed_ms: u64::try_from(observed.elapsed.min(MAX_ELAPSED_PER_PASS).as_millis())
                     .unwrap_or(0),
@@ -215,10 +225,11 @@ impl RolloutPassPlan {
             !self.rollout.current_step(entry).needs_release() || observed.release_error.is_none()
         });
         let effects = pending.filter_map(|entry| {
-            let generation = observed.reports.get(&entry.name)?.as_ref().ok()?.generation;
+            let report = observed.reports.get(&entry.name)?.as_ref().ok()?;
             Some(RolloutEffect::Prepare {
                 machine: entry.name.clone(),
-                generation,
+                generation: report.generation,
+                architecture: report.architecture,
             })
         });
         self.effects

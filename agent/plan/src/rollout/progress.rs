@@ -18,6 +18,8 @@ pub(super) struct ProgressContext<'a> {
     pub version: OsVersion,
     /// Whether the rollout has an OS release to stage, rather than only minor version upgrades.
     pub has_release: bool,
+    /// Set if the rollout has releases, but none for the machine's CPU architecture.
+    pub missing_release: Option<String>,
     /// The upgrade that the rollout is applying to this machine: the OS release, or one component's
     /// minor version.
     pub step: RolloutStep,
@@ -194,6 +196,22 @@ fn track_os_upgrade(
             MachineUpgradeState::Skipped,
             "the machine runs a different OS version, and the rollout has no release to install",
         );
+        return None;
+    }
+    // The machine has joined during the rollout, or its architecture was unknown at the start.
+    if let Some(why) = &context.missing_release
+        && machine.state.is_queued()
+        && (report.running < context.version || context.options.downgrade)
+    {
+        let why = format!(
+            "{why}: upgrade the machine with a new rollout that has the release for {}",
+            report.architecture
+        );
+        // Later steps must not leave a control plane or etcd machine behind.
+        if !machine.is_worker() {
+            return Some(ProgressEvent::Failed(why));
+        }
+        machine.enter_state(MachineUpgradeState::Skipped, &why);
         return None;
     }
     let rolled_back = report

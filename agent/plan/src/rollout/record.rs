@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use machine_config::Role;
+use machine_config::{Architecture, Role};
 use serde::{Deserialize, Serialize};
 
 use super::observation::{ListedMachine, MachineAndNodeList};
-use super::{RolloutExtensions, RolloutSettings, RolloutStep};
+use super::{ArchitectureFiles, RolloutExtensions, RolloutSettings, RolloutStep};
 use crate::formats::api_states::RolloutPhase;
 use crate::formats::os_version::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
 /// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades,
-/// format 3 key rotations, and format 4 extensions.
-const LATEST_FORMAT: u32 = 4;
+/// format 3 key rotations, format 4 extensions, and format 5 files for arm64 machines.
+const LATEST_FORMAT: u32 = 5;
 
 /// The maximum number of machines in a rollout. With [`MAX_NOTE_BYTES`] of text for each machine,
 /// the record still fits into a ConfigMap.
@@ -32,8 +32,8 @@ pub struct Rollout {
     pub(super) format: u32,
     /// The OS version that the rollout upgrades to.
     pub version: OsVersion,
-    /// The digest of the release manifest, which in turn has the digests of the release's files.
-    /// Empty if the rollout has no release.
+    /// The digest of the x86-64 release's manifest, which in turn has the digests of the release's
+    /// files. Empty if the rollout has no release for x86-64.
     pub digest: String,
     /// The identity of the client that requested the rollout.
     pub by: String,
@@ -68,13 +68,16 @@ pub struct Rollout {
     /// release.
     #[serde(default)]
     pub(super) offers: String,
-    /// The extension builds that the operator gave the rollout.
+    /// The extension builds for x86-64 that the operator gave the rollout.
     #[serde(default, skip_serializing_if = "RolloutExtensions::is_empty")]
     pub extensions: RolloutExtensions,
     /// Whether workers delay their OS upgrade until the kubelet step. An older leader ignores this
     /// and upgrades them earlier, which is also safe, so it needs no new format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) workers_reboot_once: bool,
+    /// The release and the extension builds for each CPU architecture other than x86-64.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) other_architectures: BTreeMap<Architecture, ArchitectureFiles>,
 }
 
 /// A record that a machine rolled back from an OS version.

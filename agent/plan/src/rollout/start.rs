@@ -3,11 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use machine_config::Architecture;
+
+use super::architectures::MIXED_FORMAT;
 use super::minor_steps::ReportedMinors;
 use super::record::{MAX_MACHINES, MachineUpgradeState, Rollout, summarize_names, truncate_note};
 use super::{
-    ExtensionStep, MachineAndNodeList, MachineStatusReport, RolloutExtensions, RolloutSettings,
-    RolloutStep, TargetMinorVersions,
+    ArchitectureFiles, ExtensionStep, MachineAndNodeList, MachineStatusReport, RolloutExtensions,
+    RolloutSettings, RolloutStep, TargetMinorVersions,
 };
 use crate::formats::api_states::RolloutPhase;
 use crate::formats::os_version::OsVersion;
@@ -23,11 +26,14 @@ pub struct RolloutRequest {
     /// The OS version of the release. Without a release, the version of the control plane that
     /// receives the request.
     pub version: OsVersion,
-    /// The digest of the release manifest. Empty if the request has no release.
+    /// The digest of the x86-64 release's manifest. Empty if the request has no such release.
     pub digest: String,
     /// The etcd and Kubernetes minor versions to upgrade to after the OS upgrade.
     pub target_minors: TargetMinorVersions,
+    /// The extension builds for x86-64.
     pub extensions: RolloutExtensions,
+    /// The files for the other CPU architectures. See [`Self::set_files`].
+    pub other_architectures: BTreeMap<Architecture, ArchitectureFiles>,
     /// The identity of the client that requested the rollout.
     pub requested_by: String,
     /// The time of the request, in Unix milliseconds.
@@ -89,19 +95,12 @@ impl Rollout {
         let (steps, refusals) = request.target_minors.plan_steps(&reported);
         refused.extend(refusals);
         refused.extend(check_two_etcd_members(listing, &reported));
-        let has_other_work = !request.digest.is_empty() || !steps.is_empty();
-        let reports = replies
-            .values()
-            .filter_map(|reply| Some(&reply.as_ref().ok()?.0.extensions));
-        let unwanted = request.extensions.remove_unwanted(reports);
-        if !unwanted.is_empty() && request.extensions.is_empty() && !has_other_work {
-            refused.push(format!(
-                "no machine's config names the extension {}: add the name to machine.extensions first",
-                summarize_names(unwanted.iter().map(String::as_str))
-            ));
-        }
+        refused.extend(request.remove_unused_releases(listing, replies));
+        let has_other_work = !request.releases().is_empty() || !steps.is_empty();
+        let unwanted = request.remove_unwanted_extensions(replies);
+        refused.extend(unwanted.filter(|_| !request.has_extensions() && !has_other_work));
         let extension_step = RolloutStep::Extensions(ExtensionStep::UpdateExtensions);
-        let extension_step = (!request.extensions.is_empty()).then_some(extension_step);
+        let extension_step = request.has_extensions().then_some(extension_step);
         let minor_steps = steps.into_iter().map(RolloutStep::MinorUpgrade);
         let steps: Vec<_> = extension_step.into_iter().chain(minor_steps).collect();
         let offers = request.target_minors.cli_flags_for_newest_minors(&reported);
@@ -128,7 +127,7 @@ impl Rollout {
             }
         }
 
-        refused.extend(rollout.record_preflight(replies, retry));
+        refused.extend(rollout.record_preflight(listing, replies, retry));
         if refused.is_empty() {
             rollout.advance_steps();
             Ok(rollout)
@@ -154,8 +153,14 @@ impl Rollout {
                 listing.machines.len()
             ));
         }
-        // Format 1 cannot describe a rollout without a release.
-        let lowest_format = if request.digest.is_empty() { 2 } else { 1 };
+        let lowest_format = if !request.other_architectures.is_empty() {
+            MIXED_FORMAT
+        } else if request.digest.is_empty() {
+            // Format 1 cannot describe a rollout without a release.
+            2
+        } else {
+            1
+        };
         let formats = steps.iter().map(|step| step.min_record_format());
         let mut rollout = Self {
             format: formats.fold(lowest_format, u32::max),
@@ -164,6 +169,7 @@ impl Rollout {
             offers: String::new(),
             extensions: request.extensions,
             workers_reboot_once: false,
+            other_architectures: request.other_architectures,
             version: request.version,
             digest: request.digest,
             by: request.requested_by,
@@ -192,6 +198,7 @@ impl Rollout {
     /// Records the machines' preflight replies and returns all reasons to refuse the rollout.
     fn record_preflight(
         &mut self,
+        listing: &MachineAndNodeList,
         replies: &BTreeMap<String, PreflightReply>,
         retry: bool,
     ) -> Vec<String> {
@@ -210,9 +217,18 @@ impl Rollout {
         {
             refusals.insert(rollback_refusal(&entry.why), vec![entry.machine.clone()]);
         }
+        let mut architecture_refusals: BTreeMap<_, _> = (listing.machines.iter())
+            .map(|machine| (&machine.name, self.architecture_refusals(machine, replies)))
+            .collect();
+        let extensions =
+            BTreeMap::from(Architecture::ALL.map(|one| (one, self.extensions_for(one).clone())));
+        let has_extensions = self.extension_builds().next().is_some();
         for entry in &mut self.machines {
             entry.retried = retry;
-            let mut reasons = Vec::new();
+            let mut reasons = architecture_refusals
+                .remove(&entry.name)
+                .filter(|_| entry.state != MachineUpgradeState::Skipped)
+                .unwrap_or_default();
             match replies.get(&entry.name).filter(|_| entry.state != MachineUpgradeState::Skipped) {
                 None => {}
                 Some(Err(why)) if entry.is_worker() => {
@@ -231,8 +247,8 @@ impl Rollout {
                             .filter(|_| !retry)
                             .map(|why| rollback_refusal(&truncate_note(why))),
                     );
-                    if report.running == version && !self.extensions.is_empty() {
-                        reasons.extend(self.extensions.preflight_failure(report, retry));
+                    if report.running == version && has_extensions {
+                        reasons.extend(extensions[&report.architecture].preflight_failure(report, retry));
                     }
                     if report.running != version && !has_release {
                         reasons.push(format!("the machine runs version {}, but the rollout leader {} runs {version}: specify the release that all machines should run", report.running, self.leader));

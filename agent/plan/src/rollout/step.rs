@@ -155,7 +155,7 @@ impl fmt::Display for RolloutStep {
 impl Rollout {
     /// Whether the rollout installs an OS release. If not, it only upgrades minor versions.
     pub fn installs_os_release(&self) -> bool {
-        !self.digest.is_empty()
+        !self.releases().is_empty()
     }
 
     /// Returns the step that the machine is working on, or has completed last.

@@ -1,5 +1,6 @@
 //! Tests the rollout planner against a simulated cluster.
 
+mod architectures;
 mod extensions;
 mod machine;
 mod minors;
@@ -597,7 +598,7 @@ fn rollout_record_format_1_stays_readable() {
         (MaxUnavailable::Percent(10), 1)
     );
     assert!(
-        Rollout::from_json(r#"{"format":5}"#)
+        Rollout::from_json(r#"{"format":6}"#)
             .unwrap_err()
             .to_string()
             .contains("newer release")

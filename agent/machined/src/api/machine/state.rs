@@ -1,6 +1,6 @@
 //! Builds the responses to the `Version`, `Status` and `Inspect` calls.
 
-use machine_config::MachineConfig;
+use machine_config::{Architecture, MachineConfig};
 use machine_node::conditions::ConditionKind;
 use machine_node::host::cmdline;
 use machine_node::host::image;
@@ -10,7 +10,9 @@ use machine_node::time::now_ms;
 use machine_node::{boot, facts};
 use machine_plan::operation::MachineOperationKind;
 use machine_plan::reconcile::until_boot::{BootFacts, ChangePendingReboot, changes_pending_reboot};
-use machine_plan::rollout::{AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, EXTENDED_GATES_FEATURE};
+use machine_plan::rollout::{
+    AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, EXTENDED_GATES_FEATURE, MIXED_ROLLOUTS_FEATURE,
+};
 use machined_proto::v1;
 use tonic::Status;
 
@@ -27,6 +29,8 @@ impl MachineHandler {
             features: [
                 EXTENDED_GATES_FEATURE,
                 AUTHENTICATED_ROLLOUT_RECORDS_FEATURE,
+                MIXED_ROLLOUTS_FEATURE,
+                &Architecture::NATIVE.to_feature(),
             ]
             .map(str::to_owned)
             .into(),

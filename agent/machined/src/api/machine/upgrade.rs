@@ -4,6 +4,7 @@
 use anyhow::anyhow;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use machine_config::Architecture;
 use machine_node::upgrade::release::{self, InstalledVersions};
 use machine_pki::SignedManifest;
 use machine_plan::formats::api_states::OsUpgradeState;
@@ -170,6 +171,7 @@ impl MachineHandler {
             ReleaseManifest::parse(verified_manifest).map_err(|e| refused(e.to_string()))?;
         let pins = self.parts.ledger.pinned_versions();
         let context = PreflightContext {
+            architecture: Architecture::NATIVE,
             version: system.running,
             min_version: system.min_version,
             external_kernel: !system.boots_from_disk,
@@ -181,6 +183,9 @@ impl MachineHandler {
             config: &entry.bundle.config,
         };
         let mut problems = preflight_failures(&manifest, &context);
+        if manifest.architecture != context.architecture {
+            return Ok((manifest, problems));
+        }
         let coming = if options.dry_run {
             options.coming_extensions
         } else {

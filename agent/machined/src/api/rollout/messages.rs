@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use anyhow::anyhow;
+use machine_config::Architecture;
 use machine_plan::rollout::{MachineUpgradeState, Rollout, RolloutSettings, TargetMinorVersions};
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1;
@@ -74,7 +75,12 @@ pub(in crate::api) fn rollout_summary_to_proto(rollout: &Rollout) -> v1::Rollout
         step: count((at + 1).min(steps.len())),
         steps,
         rotates_keys: rollout.rotates_keys(),
-        extensions: rollout.extensions.builds.0.clone().into_iter().collect(),
+        extensions: (rollout.extension_builds())
+            .map(|(architecture, name, id)| match architecture {
+                Architecture::X86_64 => (name.clone(), id.clone()),
+                other => (format!("{other}/{name}"), id.clone()),
+            })
+            .collect(),
         version: rollout.version.to_string(),
         state: rollout.phase.as_str().to_owned(),
         message: rollout.message.clone(),

@@ -1,6 +1,7 @@
 //! Tests the API calls that store extensions, and that no call can boot an OS version without them.
 
 use aws_lc_rs::signature::Ed25519KeyPair;
+use machine_config::Architecture;
 use machine_node::testing::extensions::{public_key_pem, signed_extension};
 use machine_node::upgrade::trial::{TrialOutcome, TrialRecord};
 use machined_proto::v1::extension_part::Part;
@@ -52,6 +53,31 @@ async fn name_extensions(client: &mut MachineClient, names: &str, mode: v1::Appl
         ..Default::default()
     };
     client.apply_config(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn control_plane_stores_an_extension_for_another_architecture_but_refuses_to_use_it() {
+    let (server, _folder) = machine(&key(7)).await;
+    let mut admin = extension_client(&server, "machined:admin").await;
+    let mut header = signed_extension(&key(7), "lvm", NEW, IMAGE);
+    let mut manifest: serde_json::Value = serde_json::from_slice(&header.manifest).unwrap();
+    let mut all = Architecture::ALL.into_iter();
+    manifest["architecture"] = all
+        .find(|one| *one != Architecture::NATIVE)
+        .unwrap()
+        .name()
+        .into();
+    header.manifest = manifest.to_string().into_bytes();
+    header.manifest_signatures = key(7).sign(&header.manifest).as_ref().to_vec();
+    let for_own_use = v1::ExtensionHeader {
+        activate: true,
+        ..header.clone()
+    };
+    let refused = put(&mut admin, for_own_use).await.unwrap_err();
+    for architecture in Architecture::ALL {
+        assert!(refused.message().contains(architecture.name()), "{refused}");
+    }
+    put(&mut admin, header).await.unwrap();
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use machine_config::Role;
+use machine_config::{Architecture, Role};
 use machine_plan::formats::minor_version::parse_minor_version;
 use machine_plan::rollout::{
     GateObjectCounts, GateState, ListedMachine, MachineAndNodeList, RolloutGate,
@@ -73,8 +73,11 @@ pub async fn list_machines(
         .partition(NodeObject::runs_machined);
     let managed = managed
         .iter()
-        .map(NodeObject::to_observed_peer)
-        .map(|node| ListedMachine {
+        .map(|node| (node.to_observed_peer(), &node.status.node_info.architecture))
+        .map(|(node, go_name)| ListedMachine {
+            architecture: Architecture::ALL
+                .into_iter()
+                .find(|known| known.go_name() == go_name),
             role: if node.control_plane {
                 Role::ControlPlane
             } else {
@@ -87,6 +90,7 @@ pub async fn list_machines(
         name,
         role: Role::Etcd,
         address: Some(address),
+        architecture: None,
     });
     let others = others.iter().map(
         |node| match node.status.node_info.kubelet_version.as_str() {

@@ -1,5 +1,5 @@
-//! Caches the release of the open rollout on each control plane machine, to serve the machines that
-//! do not have it yet.
+//! Caches the releases of the open rollout on each control plane machine, to serve the machines that
+//! do not have them yet.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use futures_util::{Stream, StreamExt, stream};
+use machine_config::Architecture;
 use machine_plan::formats::digest::digest;
 use machine_plan::upgrade::release::{
     ReleaseManifest, ReleaseManifestError, insufficient_space_message,
@@ -30,7 +31,7 @@ const METADATA_FILES: [&str; 4] = ["keys.pem", "keys.sig", "manifest.sig", "mani
 /// The number of bytes sent per message.
 const CHUNK_SIZE: u64 = 256 << 10;
 
-/// A directory that caches one release.
+/// Caches one release for each CPU architecture.
 #[derive(Debug, Clone)]
 pub struct ReleaseCache {
     dir: PathBuf,
@@ -66,6 +67,16 @@ pub enum ReleaseCacheError<E> {
     Store(std::io::Error),
 }
 
+/// Returns the directory of an architecture's release. The x86-64 release is in `dir` itself, where an
+/// older agent finds it after a rollback, and each other release is in a directory beside `dir`.
+fn release_dir(dir: &Path, architecture: Architecture) -> PathBuf {
+    let mut path = dir.as_os_str().to_owned();
+    if architecture != Architecture::X86_64 {
+        path.push(format!("-{architecture}"));
+    }
+    path.into()
+}
+
 impl ReleaseCache {
     /// Creates a cache in `dir`. The directory does not have to exist yet.
     pub fn new(dir: &Path) -> Self {
@@ -75,10 +86,17 @@ impl ReleaseCache {
         }
     }
 
-    /// Returns the cached release if its manifest has the digest `wanted`.
+    /// Returns the cached release whose manifest has the digest `wanted`.
     pub fn find_by_digest(&self, wanted: &str) -> Option<CachedRelease> {
+        let mut dirs = Architecture::ALL
+            .into_iter()
+            .map(|one| release_dir(&self.dir, one));
+        dirs.find_map(|dir| Self::find_in(&dir, wanted))
+    }
+
+    fn find_in(dir: &Path, wanted: &str) -> Option<CachedRelease> {
         let [keys, keys_signatures, manifest_signatures, manifest] =
-            METADATA_FILES.map(|name| std::fs::read(self.dir.join(name)).ok());
+            METADATA_FILES.map(|name| std::fs::read(dir.join(name)).ok());
         let manifest = manifest.filter(|manifest| digest(manifest) == wanted)?;
         let ReleaseManifest {
             parts,
@@ -89,7 +107,7 @@ impl ReleaseCache {
             extension_level,
             parts: parts
                 .iter()
-                .map(|part| self.dir.join(PARTS_DIR).join(&part.name))
+                .map(|part| dir.join(PARTS_DIR).join(&part.name))
                 .collect(),
             metadata: UpgradeWish {
                 manifest,
@@ -118,18 +136,17 @@ impl ReleaseCache {
         }
     }
 
-    /// Verifies the cached release and removes it if it is damaged. A machine's report of a bad
+    /// Verifies the cached releases and removes those that are damaged. A machine's report of a bad
     /// part is not enough, because this may be the last copy.
     pub(super) async fn remove_if_damaged(&self) {
         let Some(writer) = self.try_lock() else {
             return;
         };
         let checked = tokio::task::spawn_blocking(move || {
-            if writer.is_intact() {
-                Ok(())
-            } else {
-                writer.clear()
-            }
+            let mut damaged = Architecture::ALL
+                .into_iter()
+                .filter(|one| !writer.is_intact(*one));
+            damaged.try_for_each(|one| writer.remove(one))
         });
         if let Ok(Err(error)) = checked.await {
             tracing::warn!(
@@ -140,19 +157,27 @@ impl ReleaseCache {
 }
 
 impl ReleaseCacheWriter {
-    /// Returns an error message if the disk has too little space for the release. Twice its size is
-    /// needed, because this machine holds a second copy while it stages the release.
-    pub fn describe_insufficient_disk_space(&self, manifest: &ReleaseManifest) -> Option<String> {
+    /// Returns an error message if the disk has too little space for the releases. The largest counts
+    /// twice, because this machine holds a second copy while it stages its own release.
+    pub fn describe_insufficient_disk_space(
+        &self,
+        manifests: &[&ReleaseManifest],
+    ) -> Option<String> {
         let stats = rustix::fs::statvfs(self.dir.parent()?).ok()?;
-        let parts = std::fs::read_dir(self.dir.join(PARTS_DIR))
-            .into_iter()
+        let dirs = manifests
+            .iter()
+            .map(|one| release_dir(&self.dir, one.architecture));
+        let parts = dirs
+            .filter_map(|dir| std::fs::read_dir(dir.join(PARTS_DIR)).ok())
             .flatten()
             .flatten();
         let replaced: u64 = parts
             .filter_map(|part| Some(part.metadata().ok()?.len()))
             .sum();
+        let sizes = manifests.iter().map(|one| one.total_bytes());
+        let largest = sizes.clone().max()?;
         insufficient_space_message(
-            manifest.total_bytes().saturating_mul(2),
+            sizes.fold(largest, u64::saturating_add),
             stats
                 .f_bavail
                 .saturating_mul(stats.f_frsize)
@@ -160,8 +185,8 @@ impl ReleaseCacheWriter {
         )
     }
 
-    /// Receives a release and replaces the cached one. If the transfer fails, the cache is left
-    /// empty.
+    /// Receives a release and replaces the cached one of its architecture. If the transfer fails, the
+    /// cache has no release for that architecture.
     pub async fn receive_and_replace<E>(
         &self,
         metadata: &UpgradeWish,
@@ -170,12 +195,14 @@ impl ReleaseCacheWriter {
     ) -> Result<(), ReleaseCacheError<E>> {
         let manifest = ReleaseManifest::parse(&metadata.manifest)
             .map_err(ReleaseCacheError::InvalidManifest)?;
-        if let Some(message) = self.describe_insufficient_disk_space(&manifest) {
+        if let Some(message) = self.describe_insufficient_disk_space(&[&manifest]) {
             return Err(ReleaseCacheError::InsufficientSpace { message });
         }
-        self.clear().map_err(ReleaseCacheError::Store)?;
+        self.remove(manifest.architecture)
+            .map_err(ReleaseCacheError::Store)?;
+        let dir = release_dir(&self.dir, manifest.architecture);
         let stored = async {
-            release::receive_release(&self.dir.join(PARTS_DIR), &manifest, blobs, on_progress)
+            release::receive_release(&dir.join(PARTS_DIR), &manifest, blobs, on_progress)
                 .await
                 .map_err(ReleaseCacheError::Receive)?;
             let files = [
@@ -187,21 +214,24 @@ impl ReleaseCacheWriter {
             let mut files = METADATA_FILES.iter().zip(files);
             files
                 .try_for_each(|(name, bytes)| {
-                    durable::write_atomically(&self.dir.join(name), bytes, 0o600)
+                    durable::write_atomically(&dir.join(name), bytes, 0o600)
                 })
                 .map_err(ReleaseCacheError::<E>::Store)
         };
-        stored.await.inspect_err(|_| drop(self.clear()))
+        stored
+            .await
+            .inspect_err(|_| drop(self.remove(manifest.architecture)))
     }
 
-    fn is_intact(&self) -> bool {
-        let [.., manifest] = METADATA_FILES.map(|name| self.dir.join(name));
+    fn is_intact(&self, architecture: Architecture) -> bool {
+        let dir = release_dir(&self.dir, architecture);
+        let [.., manifest] = METADATA_FILES.map(|name| dir.join(name));
         let manifest = std::fs::read(manifest)
             .ok()
             .and_then(|bytes| ReleaseManifest::parse(&bytes).ok());
         let digest_of_part = |name: &str| {
             let (mut file, mut sum) = (
-                std::fs::File::open(self.dir.join(PARTS_DIR).join(name)).ok()?,
+                std::fs::File::open(dir.join(PARTS_DIR).join(name)).ok()?,
                 Sha256::new(),
             );
             let mut chunk = vec![0; 1 << 16];
@@ -218,17 +248,24 @@ impl ReleaseCacheWriter {
         })
     }
 
-    /// Deletes the cached release.
+    /// Deletes all cached releases.
     pub fn clear(&self) -> std::io::Result<()> {
-        if !self.dir.exists() {
+        Architecture::ALL
+            .into_iter()
+            .try_for_each(|one| self.remove(one))
+    }
+
+    fn remove(&self, architecture: Architecture) -> std::io::Result<()> {
+        let dir = release_dir(&self.dir, architecture);
+        if !dir.exists() {
             return Ok(());
         }
-        let [.., manifest] = METADATA_FILES.map(|name| self.dir.join(name));
+        let [.., manifest] = METADATA_FILES.map(|name| dir.join(name));
         if manifest.exists() {
             durable::remove_without_sync(&manifest)?;
-            durable::sync(&self.dir)?;
+            durable::sync(&dir)?;
         }
-        durable::remove_tree_without_sync(&self.dir)
+        durable::remove_tree_without_sync(&dir)
     }
 }
 
@@ -272,6 +309,7 @@ mod tests {
     async fn cache_serves_a_release_unchanged_and_only_while_it_is_intact() {
         let scratch = Scratch::new();
         let cache = ReleaseCache::new(&scratch.path().join("rollout"));
+        let dir = release_dir(&cache.dir, Architecture::NATIVE);
         let (usr, kernel) = (vec![1; 300 << 10], vec![2; 7]);
         let head = UpgradeWish {
             coming_extensions: Default::default(),
@@ -315,7 +353,7 @@ mod tests {
             .receive_and_replace(&head, upload([usr.clone()]), assert_not_served)
             .await
             .unwrap_err();
-        assert!(!cache.dir.exists());
+        assert!(!dir.exists());
 
         writer
             .receive_and_replace(&head, upload([usr, vec![2; 7]]), drop)
@@ -324,14 +362,45 @@ mod tests {
         drop(writer);
         cache.remove_if_damaged().await;
         assert!(cache.find_by_digest(&manifest_digest).is_some());
-        durable::write_atomically(
-            &scratch.path().join("rollout/parts/kernel.efi"),
-            &[3; 7],
-            0o600,
-        )
-        .unwrap();
+        durable::write_atomically(&dir.join("parts/kernel.efi"), &[3; 7], 0o600).unwrap();
         cache.remove_if_damaged().await;
-        assert!(!cache.dir.exists());
+        assert!(!dir.exists());
+    }
+
+    #[tokio::test]
+    async fn releases_of_two_architectures_arrive_in_one_stream_and_are_damaged_separately() {
+        let scratch = Scratch::new();
+        let cache = ReleaseCache::new(&scratch.path().join("rollout"));
+        let heads = Architecture::ALL.map(|architecture| {
+            let mut manifest =
+                ReleaseManifest::parse(&manifest("1.2.0", &[1; 9], &[1; 7])).unwrap();
+            manifest.architecture = architecture;
+            UpgradeWish {
+                manifest: serde_json::to_vec(&manifest).unwrap(),
+                ..UpgradeWish::default()
+            }
+        });
+        let cached = || {
+            heads
+                .each_ref()
+                .map(|head| cache.find_by_digest(&digest(&head.manifest)).is_some())
+        };
+        let mut blobs = upload([vec![1; 16], vec![1; 16]]);
+        for head in &heads {
+            cache
+                .lock()
+                .await
+                .receive_and_replace(head, &mut blobs, drop)
+                .await
+                .unwrap();
+        }
+        assert_eq!(cached(), [true, true]);
+        let part = scratch.path().join("rollout/parts/usr");
+        durable::write_atomically(&part, &[2; 9], 0o600).unwrap();
+        cache.remove_if_damaged().await;
+        assert_eq!(cached(), [false, true]);
+        cache.lock().await.clear().unwrap();
+        assert!(!scratch.path().join("rollout-arm64").exists());
     }
 
     #[tokio::test]
@@ -354,12 +423,15 @@ mod tests {
         };
         for count in 0.. {
             receive(1).await.unwrap();
-            assert!(has(1) && writer.is_intact(), "after step {count}");
+            assert!(
+                has(1) && writer.is_intact(Architecture::NATIVE),
+                "after step {count}"
+            );
             steps::record(count);
             let interrupted = receive(2).await.is_err();
             steps::recorded();
             assert!(
-                !(has(1) || has(2)) || writer.is_intact(),
+                !(has(1) || has(2)) || writer.is_intact(Architecture::NATIVE),
                 "after step {count}"
             );
             if !interrupted {

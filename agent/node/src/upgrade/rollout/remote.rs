@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
-use machine_config::{Role, RotationScope, SigningKeys, WorkerCertAndKey};
+use machine_config::{Architecture, Role, RotationScope, SigningKeys, WorkerCertAndKey};
 use machine_pki::leaf::CertificateLifetime;
 use machine_pki::{CaKind, LeafCertificateSpec, TlsUsage};
 use machine_plan::formats::api_states::{OsUpgradeState, StageVerdict};
@@ -21,9 +21,9 @@ use machine_plan::formats::os_version::OsVersion;
 use machine_plan::formats::stable_text::operation_end_reason;
 use machine_plan::reconcile::stage::Stage;
 use machine_plan::rollout::{
-    LEADER_LEASE, MachineProgress, MachineStatusReport, MachineUpgradeState, OperationInProgress,
-    PreflightReply, RequestOutcome, Rollout, STAGES_REQUIRED_FOR_HEALTH, TargetMinorVersions,
-    TrialBootState,
+    LEADER_LEASE, MIXED_ROLLOUTS_FEATURE, MachineProgress, MachineStatusReport,
+    MachineUpgradeState, OperationInProgress, PreflightReply, RequestOutcome, Rollout,
+    STAGES_REQUIRED_FOR_HEALTH, TargetMinorVersions, TrialBootState,
 };
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -201,20 +201,20 @@ impl RolloutClient {
         .await
     }
 
-    /// Queries a machine's status and runs its preflight checks for a release and for the goal's
-    /// minor version upgrades.
+    /// Queries a machine's status and runs its preflight checks for the release of its architecture,
+    /// if there is one, and for the goal's minor version upgrades.
     pub async fn run_preflight_checks(
         &self,
         target: MachineTarget<'_>,
-        release: Option<(&v1::UpgradeWish, OsVersion)>,
+        (releases, version): (&BTreeMap<Architecture, &v1::UpgradeWish>, OsVersion),
         goal: &TargetMinorVersions,
     ) -> PreflightReply {
         with_timeout(OPERATION_TIMEOUT, async {
             let mut client = self.client(target).await?;
             let mut report = fetch_report(&mut client, target).await?;
             report.minors = minors::query_minor_versions(&mut client).await?;
-            let mut refused = match release {
-                Some((metadata, version)) => {
+            let mut refused = match releases.get(&report.architecture) {
+                Some(metadata) => {
                     release_preflight(&mut client, metadata, report.running == version).await?
                 }
                 None => Vec::new(),
@@ -435,11 +435,7 @@ async fn fetch_report(
     client: &mut MachineServiceClient<Channel>,
     (name, role, _): MachineTarget<'_>,
 ) -> Result<MachineStatusReport, RemoteError> {
-    let boot = client
-        .version(v1::VersionRequest {})
-        .await?
-        .into_inner()
-        .boot_id;
+    let version = client.version(v1::VersionRequest {}).await?.into_inner();
     let status = client.status(v1::StatusRequest {}).await?.into_inner();
     if status.hostname != name || status.role != role.as_str() {
         return Err(RemoteError::WrongMachine {
@@ -448,11 +444,11 @@ async fn fetch_report(
             hostname: status.hostname,
         });
     }
-    report_from_status(&boot, status)
+    report_from_status(&version, status)
 }
 
 fn report_from_status(
-    boot: &str,
+    version: &v1::VersionResponse,
     status: v1::StatusResponse,
 ) -> Result<MachineStatusReport, RemoteError> {
     let system = status.system.ok_or(RemoteError::NoSlotStatus)?;
@@ -467,7 +463,12 @@ fn report_from_status(
         unsettled_stage = status.stages.iter().find(unsettled);
     }
     Ok(MachineStatusReport {
-        boot_id: to_truncated_single_line(boot, 64),
+        boot_id: to_truncated_single_line(&version.boot_id, 64),
+        architecture: Architecture::from_features(&version.features),
+        supports_mixed_rollouts: version
+            .features
+            .iter()
+            .any(|feature| feature == MIXED_ROLLOUTS_FEATURE),
         generation: status.generation,
         running: system.running.parse()?,
         inactive_version: system.other.parse().ok(),
@@ -533,7 +534,9 @@ mod tests {
             }),
             ..Default::default()
         };
-        report_from_status("boot", status).unwrap().not_ready
+        report_from_status(&Default::default(), status)
+            .unwrap()
+            .not_ready
     }
 
     #[test]

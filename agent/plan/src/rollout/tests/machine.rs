@@ -115,6 +115,7 @@ impl SimulatedMachine {
         let report = MachineStatusReport {
             boot_id: "0".to_owned(),
             running: old_version(),
+            supports_mixed_rollouts: true,
             minors: Some(MinorVersionStatus {
                 components: parts.map(runs).collect(),
                 ..MinorVersionStatus::default()

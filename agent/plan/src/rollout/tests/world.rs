@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use machine_config::Role;
+use machine_config::{Architecture, Role};
 
 use super::super::*;
 use super::machine::{SimulatedMachine, new_version};
@@ -27,8 +27,9 @@ const START_TIME: i64 = 1_797_811_200;
 struct Agent {
     follower: LeaderLivenessTracker,
     answers: BTreeMap<String, RequestOutcome>,
-    /// The finish time and config generation of each machine that is being prepared.
-    preparing: BTreeMap<String, (u64, u64)>,
+    /// The finish time of each machine that is being prepared, with its config generation and the
+    /// architecture of the files that it is sent.
+    preparing: BTreeMap<String, (u64, u64, Architecture)>,
     last_write: Option<u64>,
     passes: usize,
     /// The record's start time and the pass, for the last gate that was found open.
@@ -55,6 +56,7 @@ pub(super) struct World {
 pub(super) fn rollout_request(options: RolloutSettings) -> RolloutRequest {
     RolloutRequest {
         extensions: Default::default(),
+        other_architectures: Default::default(),
         version: new_version(),
         digest: "0a".repeat(32),
         target_minors: TargetMinorVersions::default(),
@@ -96,6 +98,7 @@ pub(super) fn listing(machines: &[SimulatedMachine]) -> MachineAndNodeList {
         name: one.name.clone(),
         role: one.role,
         address: None,
+        architecture: Some(one.report.architecture),
     };
     MachineAndNodeList {
         machines: machines.iter().map(listed).collect(),
@@ -300,14 +303,14 @@ impl World {
             }
             return Some(());
         }
-        for (machine, (_, generation)) in agent
+        for (machine, (_, generation, architecture)) in agent
             .preparing
-            .extract_if(.., |_, (until, _)| *until <= now)
+            .extract_if(.., |_, (until, ..)| *until <= now)
         {
             agent.answers.insert(
                 machine.clone(),
                 self.machine(&machine)
-                    .prepare(generation, &record.extensions.builds),
+                    .prepare(generation, &record.extensions_for(architecture).builds),
             );
         }
         let reports_by_name = record.machines_to_query(agent.passes);
@@ -360,7 +363,13 @@ impl World {
                 RolloutEffect::Prepare {
                     machine,
                     generation,
-                } => drop(agent.preparing.insert(machine, (now + 30, generation))),
+                    architecture,
+                } => {
+                    self.assert_files_fit(&machine, architecture);
+                    agent
+                        .preparing
+                        .insert(machine, (now + 30, generation, architecture));
+                }
                 RolloutEffect::Cancel { machine, .. } => self
                     .machine(&machine)
                     .cancel_drain(now, "the rollout is aborted"),
@@ -402,6 +411,21 @@ impl World {
             }
         }
         self.survives()
+    }
+
+    /// Asserts that a machine is sent the files for its own architecture, and that they exist.
+    fn assert_files_fit(&mut self, name: &str, architecture: Architecture) {
+        assert_eq!(
+            self.machine(name).report.architecture,
+            architecture,
+            "{name}"
+        );
+        let known = self.record.machines.iter().find(|one| one.name == name);
+        assert!(
+            !self.record.current_step(known.unwrap()).needs_release()
+                || self.record.releases().contains_key(&architecture),
+            "{name} is prepared without a release for {architecture}"
+        );
     }
 
     /// Asserts that a minor version upgrade respects the version skew policy, and that no control

@@ -4,6 +4,7 @@
 
 mod error;
 
+use machine_config::Architecture;
 use serde::{Deserialize, Serialize};
 
 use crate::formats::minor_version::parse_minor_version;
@@ -16,7 +17,6 @@ pub use error::{ManifestViolation, ReleaseManifestError};
 pub const MANIFEST_FORMAT: u32 = 1;
 
 const PRODUCT: &str = "machined";
-const ARCHITECTURE: &str = "x86-64";
 
 /// The maximum length of a GPT partition name.
 const MAX_PARTITION_NAME_LEN: usize = 36;
@@ -33,8 +33,8 @@ pub struct ReleaseManifest {
     pub format: u32,
     /// The product name, which must be `machined`.
     pub product: String,
-    /// The CPU architecture, such as `x86-64`.
-    pub architecture: String,
+    /// The CPU architecture, which only the machine that installs the release compares with its own.
+    pub architecture: Architecture,
     /// The OS version of this release.
     pub version: OsVersion,
     /// The minimum allowed version: once this release has passed its health checks, the machine
@@ -166,11 +166,6 @@ impl ReleaseManifest {
     }
 
     fn validate(&self) -> Result<(), ManifestViolation> {
-        if self.architecture != ARCHITECTURE {
-            return Err(ManifestViolation::WrongArchitecture {
-                architecture: self.architecture.clone(),
-            });
-        }
         // A machine that kept such a release would refuse every later release below that minimum
         // version.
         if self.floor > self.version {
@@ -343,8 +338,8 @@ pub(super) mod tests {
             ("/product", json!("other"), "release of other"),
             (
                 "/architecture",
-                json!("arm64"),
-                "for CPU architecture arm64",
+                json!("riscv64"),
+                "expected `x86-64` or `arm64`",
             ),
             ("/version", json!("d025f1"), "three numbers"),
             (

@@ -1,7 +1,7 @@
 //! Preflight checks for staging a release on a machine. All failed checks are reported together,
 //! before anything is written.
 
-use machine_config::MachineConfig;
+use machine_config::{Architecture, MachineConfig};
 
 use super::ReleaseManifest;
 use crate::formats::os_version::OsVersion;
@@ -11,6 +11,8 @@ use crate::upgrade::minor_versions::PinnedVersions;
 /// The machine state that the preflight checks for a release need.
 #[derive(Debug, Clone)]
 pub struct PreflightContext<'a> {
+    /// The machine's CPU architecture.
+    pub architecture: Architecture,
     /// The running OS version.
     pub version: OsVersion,
     /// The minimum allowed OS version.
@@ -42,6 +44,13 @@ pub fn preflight_failures(
     manifest: &ReleaseManifest,
     context: &PreflightContext<'_>,
 ) -> Vec<String> {
+    // The other checks say nothing useful about a release for other machines.
+    if let Some(why) = context
+        .architecture
+        .describe_mismatch("release", manifest.architecture)
+    {
+        return vec![why];
+    }
     let mut failures = Vec::new();
     let version = manifest.version;
     if context.external_kernel {
@@ -131,6 +140,7 @@ mod tests {
         let manifest = read(&sample()).unwrap();
         let version = |text: &str| text.parse::<OsVersion>().unwrap();
         let passing = PreflightContext {
+            architecture: Architecture::X86_64,
             version: version("1.1.0"),
             min_version: version("1.0.0"),
             external_kernel: false,
@@ -165,6 +175,21 @@ mod tests {
         ] {
             assert!(found.contains(expected), "{expected} in {found}");
         }
+        let arm64 = PreflightContext {
+            architecture: Architecture::Arm64,
+            ..passing.clone()
+        };
+        assert_eq!(
+            preflight_failures(&manifest, &arm64),
+            [
+                "the release is built for CPU architecture x86-64, but this machine is arm64: use the release for arm64"
+            ]
+        );
+        let mut for_arm64 = sample();
+        for_arm64["architecture"] = "arm64".into();
+        let for_arm64 = read(&for_arm64).unwrap();
+        assert!(preflight_failures(&for_arm64, &arm64).is_empty());
+        assert_eq!(preflight_failures(&for_arm64, &passing).len(), 1);
         let mirrored = PreflightContext {
             disk_layout: DiskLayout::RAID1,
             ..passing.clone()

@@ -46,6 +46,7 @@ async fn begin_rollout_from_node_list(client: &KubeClient) -> Rollout {
     .await;
     let request = RolloutRequest {
         extensions: Default::default(),
+        other_architectures: Default::default(),
         target_minors: Default::default(),
         version: "1.2.0".parse().unwrap(),
         digest: String::new(),

@@ -1,6 +1,6 @@
 //! The errors of parsing and validating a release manifest.
 
-use super::{ARCHITECTURE, MANIFEST_FORMAT, PRODUCT};
+use super::{MANIFEST_FORMAT, PRODUCT};
 use crate::formats::os_version::OsVersion;
 
 /// A release manifest cannot be used by this agent.
@@ -29,8 +29,6 @@ pub enum ReleaseManifestError {
 /// A validation rule that a well-formed release manifest breaks.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestViolation {
-    #[error("the release is built for CPU architecture {architecture}, not for {ARCHITECTURE}")]
-    WrongArchitecture { architecture: String },
     #[error(
         "the minimum allowed version {minimum} is higher than the release's own version {version}"
     )]
