@@ -15,6 +15,7 @@ mod includes;
 mod manifests;
 mod merge_warnings;
 mod parse;
+mod release;
 mod render;
 mod schema;
 mod sources;
@@ -33,6 +34,7 @@ pub use charts::{
 };
 pub use extract::{ClusterOutline, OutlineMachine};
 pub use includes::{IncludeReader, IncludedFile, split_field_path};
+pub use release::{ReleaseFileReference, ReleaseReference};
 pub use render::RenderedConfig;
 pub use schema::cluster_file_json_schema;
 pub use sources::{ClusterFileProblem, HiddenValues, SourceLocation};
@@ -64,17 +66,6 @@ pub struct ClusterDefinition {
     unused_groups: Vec<groups::Group>,
     parse_warnings: Vec<String>,
     sources: sources::Sources,
-}
-
-/// The OS release that all machines should run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReleaseReference {
-    pub version: String,
-    /// The release file's path or URL.
-    pub file: PathBuf,
-    /// The expected SHA-256 of the release file.
-    pub digest: Option<String>,
-    pub location: SourceLocation,
 }
 
 /// One value of the `rollout` section. The caller parses the text.

@@ -7,6 +7,7 @@
 //! [`files::print_to_stdout`].
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod architecture;
 pub mod args;
 mod charts;
 pub mod client;

@@ -19,7 +19,8 @@ pub(super) const TOP_LEVEL_FIELDS: [&str; 13] = [
 ];
 pub(super) const MACHINE_FIELDS: [&str; 6] =
     ["role", "address", "nodeIP", "groups", "config", "state"];
-pub(super) const RELEASE_FIELDS: [&str; 3] = ["version", "file", "digest"];
+pub(super) const RELEASE_FIELDS: [&str; 4] = ["version", "file", "digest", "files"];
+pub(super) const RELEASE_FILE_FIELDS: [&str; 2] = ["file", "digest"];
 
 /// A field of the `rollout` section.
 pub(super) struct RolloutField {

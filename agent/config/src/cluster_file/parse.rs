@@ -1,16 +1,14 @@
 //! Parses the cluster file's own fields: its header, release, rollout options, groups and machines.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::fields::{
-    FieldReader, MACHINE_FIELDS, RELEASE_FIELDS, ROLLOUT_FIELDS, TOP_LEVEL_FIELDS, suggest,
-};
+use super::fields::{FieldReader, MACHINE_FIELDS, ROLLOUT_FIELDS, TOP_LEVEL_FIELDS, suggest};
 use super::groups::{self, Group};
 use super::includes::{IncludeReader, PatchCollector};
+use super::release::parse_release;
 use super::{
-    CLUSTER_KIND, ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState,
-    ReleaseReference, RolloutOption,
+    CLUSTER_KIND, ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState, RolloutOption,
 };
 use crate::document::API_VERSION;
 use crate::foreign_files::foreign_document_error;
@@ -139,34 +137,6 @@ fn find_root<'n>(fields: &mut FieldReader, documents: &'n [YamlNode]) -> Option<
         fields.reject(second.place, &top, message, hint);
     }
     Some(root)
-}
-
-fn parse_release(
-    collector: &mut PatchCollector<'_>,
-    node: Option<&YamlNode>,
-) -> Option<ReleaseReference> {
-    let node = node.filter(|node| !node.is_null())?;
-    let (path, fields) = (DocumentPath::root().key("release"), &mut collector.fields);
-    fields.check_fields(node, &path, &RELEASE_FIELDS);
-    let version = fields.required(node, &path, "version", "set the release's OS version");
-    let file = fields.required(node, &path, "file", "set the release file's path or URL");
-    let digest = fields.optional(node, &path, "digest");
-    let ((version, place), (file, file_place)) = version.zip(file)?;
-    let is_url = file.starts_with("http://") || file.starts_with("https://");
-    if is_url && digest.is_none() {
-        let message = "a release URL requires a digest to verify the download";
-        fields.reject(file_place, &path.key("file"), message, "set release.digest");
-    }
-    Some(ReleaseReference {
-        version: version.to_owned(),
-        location: fields.locate(place),
-        file: if is_url {
-            PathBuf::from(file)
-        } else {
-            collector.resolve(file)
-        },
-        digest: digest.map(|(digest, _)| digest.to_owned()),
-    })
 }
 
 fn parse_rollout(fields: &mut FieldReader, node: Option<&YamlNode>) -> Vec<RolloutOption> {

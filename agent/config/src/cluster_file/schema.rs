@@ -7,7 +7,7 @@ use super::fields::{EXTENSION_PREFIX, ROLLOUT_FIELDS};
 use super::parse::{ROLES, STATES};
 use super::{CLUSTER_KIND, MachineState};
 use crate::document::{API_VERSION, MACHINE_CONFIG_KIND};
-use crate::types::Role;
+use crate::types::{Architecture, Role};
 
 /// Returns the JSON Schema (2020-12) of a cluster file. Inline patches have the fields of a machine
 /// config, but every field is optional and may be `null`.
@@ -113,15 +113,31 @@ fn charts_schema() -> Value {
 }
 
 fn release_schema() -> Value {
+    let file = text("The release file's path or URL.");
+    let digest = text("The SHA-256 of the release file. Required with a URL.");
+    let entry = json!({
+        "type": "object",
+        "required": ["file"],
+        "additionalProperties": false,
+        "properties": { "file": file, "digest": digest },
+    });
+    let entries = Architecture::ALL.map(|architecture| (architecture.to_string(), entry.clone()));
     json!({
         "description": "The OS release that all machines should run.",
         "type": "object",
-        "required": ["version", "file"],
+        "required": ["version"],
+        "anyOf": [{ "required": ["file"] }, { "required": ["files"] }],
         "additionalProperties": false,
         "properties": {
             "version": text("The release's version, such as 1.2.0."),
-            "file": text("The release file's path or URL."),
-            "digest": text("The SHA-256 of the release file. Required with a URL."),
+            "file": file,
+            "digest": digest,
+            "files": {
+                "description": "One release file for each CPU architecture, instead of file and digest.",
+                "type": "object",
+                "additionalProperties": false,
+                "properties": Map::from_iter(entries),
+            },
         },
     })
 }

@@ -1,3 +1,5 @@
+mod release;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -116,6 +116,7 @@ const EXAMPLES: &[CommandExamples] = &[
         "machinectl rollout start machined-1.2.0.release --dry-run",
         "machinectl rollout start machined-1.2.0.release --max-unavailable 10% --canary 1h",
         "machinectl rollout start machined-1.2.0.release --kubernetes v1.37",
+        "machinectl rollout start machined-1.2.0-x86_64.release machined-1.2.0-aarch64.release",
     ]),
     ("rollout status", &["machinectl rollout status", "machinectl rollout status --wait"]),
     ("rollout pause", &["machinectl rollout pause"]),

@@ -57,19 +57,19 @@ pub struct RolloutWaitArgs {
 /// Arguments of `machinectl rollout start`.
 #[derive(Debug, Args)]
 pub struct StartRolloutArgs {
-    /// Release file or URL. Extension files in the same directory are sent to the machines that need them. Omit the release to keep the
-    /// OS version and upgrade only Kubernetes, etcd or extensions.
+    /// Release file or URL, one for each CPU architecture in the cluster. Extension files in the same directory are sent to the machines
+    /// that need them. Omit the release to keep the OS version and upgrade only Kubernetes, etcd or extensions.
     #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath, required_unless_present_any = ["kubernetes", "etcd", "extension"])]
-    pub release: Option<PathBuf>,
+    pub release: Vec<PathBuf>,
     /// Then upgrade Kubernetes to this minor version, such as v1.37, one minor version at a time. This cannot be undone.
     #[arg(long, value_name = "MINOR", value_parser = |text: &str| parse_minor_version(VersionedComponent::ApiServer, text))]
     pub kubernetes: Option<String>,
     /// Then back up etcd and upgrade it to this minor version, such as 3.7. This cannot be undone.
     #[arg(long, value_name = "MINOR", value_parser = |text: &str| parse_minor_version(VersionedComponent::Etcd, text))]
     pub etcd: Option<String>,
-    /// Expected SHA-256 of the release file. Required with a URL.
+    /// Expected SHA-256 of the release file. Required with a URL. With several releases, repeat it for each, in the same order.
     #[arg(long, value_name = "SHA256", requires = "release")]
-    pub digest: Option<String>,
+    pub digest: Vec<String>,
     /// The extension files.
     #[command(flatten)]
     pub extensions: super::ExtensionFileArgs,

@@ -27,13 +27,13 @@ pub(super) fn check_command_line_values(definition: &ClusterDefinition) -> Vec<C
     }
     if let Some(release) = &definition.release {
         let version = release.version.parse::<OsVersion>().err();
-        let version = version.map(|error| ("release.version", error.to_string()));
-        let digest = release.digest.as_deref().map(crate::fetch::parse_digest);
-        let digest = digest
-            .and_then(Result::err)
-            .map(|failure| ("release.digest", failure.message));
-        for (path, why) in version.into_iter().chain(digest) {
-            problems.push(release.location.problem(path, ValueError::new(why)));
+        let version = version.map(|error| ("release.version".to_owned(), error.to_string()));
+        let digests = release.files.iter().filter_map(|entry| {
+            let failure = crate::fetch::parse_digest(entry.digest.as_deref()?).err()?;
+            Some((entry.field("digest"), failure.message))
+        });
+        for (path, why) in version.into_iter().chain(digests) {
+            problems.push(release.location.problem(&path, ValueError::new(why)));
         }
     }
     problems
@@ -58,11 +58,18 @@ pub(super) fn missing_reference_warnings(
     definition: &ClusterDefinition,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    if let Some(release) = &definition.release
-        && !release.file.to_string_lossy().contains("://")
-        && let Some(error) = file_error(&release.file)
-    {
-        warnings.push(format!("{}: release.file: {error}", release.location));
+    if let Some(release) = &definition.release {
+        for entry in &release.files {
+            if !entry.file.to_string_lossy().contains("://")
+                && let Some(error) = file_error(&entry.file)
+            {
+                warnings.push(format!(
+                    "{}: {}: {error}",
+                    release.location,
+                    entry.field("file")
+                ));
+            }
+        }
     }
     for file in &definition.extension_files {
         if let Some(error) = file_error(file) {

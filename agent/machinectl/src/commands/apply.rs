@@ -4,6 +4,7 @@
 //! `report` prints the plan, and `execute` carries out one phase of it. `apply` surveys again after
 //! every phase and stores nothing, so it can be interrupted and run again at any point.
 
+mod architectures;
 mod charts;
 mod compare;
 mod confirmation;
@@ -166,6 +167,7 @@ impl ManagedCluster {
         let options = &self.file.rollout.options;
         Goal {
             release: self.file.release_version,
+            release_architectures: architectures::of_releases(&self.file),
             kubernetes_minor: self.file.kubernetes_minor,
             etcd_minor: self.file.rollout.etcd_minor,
             except: options.except.iter().cloned().collect(),

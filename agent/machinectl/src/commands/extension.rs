@@ -12,6 +12,7 @@ use machined_proto::v1::{ExtensionStatus, ListExtensionsResponse, VersionRequest
 use serde::Serialize;
 use serde_json::json;
 
+use crate::architecture::ArchitectureSupport;
 use crate::args::{ExtensionCommand, GlobalArgs, OutputArgs};
 use crate::client::ApiConnection;
 use crate::failure::Failure;
@@ -143,6 +144,8 @@ async fn push(common: &GlobalArgs, paths: &[PathBuf]) -> Result<(), Failure> {
         let (listed, is_control_plane) =
             (delivery::list(&link).await?, is_control_plane(&link).await?);
         let status = listed.status.clone().unwrap_or_default();
+        let support = ArchitectureSupport::query(&link).await?;
+        files.require_architecture((target.label(), support.own), |_| !common.node.is_empty())?;
         let mut results = Vec::new();
         for file in files.iter() {
             let build = &file.build;
@@ -151,10 +154,17 @@ async fn push(common: &GlobalArgs, paths: &[PathBuf]) -> Result<(), Failure> {
             if !activate && !is_control_plane {
                 continue;
             }
-            Transfer::new(file, activate, &listed)
-                .send(&link, false)
-                .await?;
-            let result = if build.level != status.level {
+            let (built_for, own) = (file.architecture, support.own);
+            let transfer = Transfer::new(file, activate && built_for == own, &listed);
+            let is_sent = built_for == own || (is_control_plane && transfer.is_supported(support));
+            if is_sent {
+                transfer.send(&link, false).await?;
+            }
+            let result = if !is_sent {
+                format!("not sent; the file is for {built_for}, and this machine is {own}")
+            } else if built_for != own {
+                format!("stored for {built_for} machines; this machine is {own}")
+            } else if build.level != status.level {
                 format!(
                     "stored for another OS version; this machine runs level {}",
                     status.level

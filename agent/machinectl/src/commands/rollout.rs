@@ -3,13 +3,17 @@
 
 pub(crate) mod display;
 mod extensions;
+mod releases;
 
 use machine_plan::formats::api_states::RolloutMachineState;
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::formats::os_version::OsVersion;
+use machine_plan::rollout::ARCHITECTURES_METADATA_KEY;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use machine_config::Role;
+use machine_config::cluster_file::ReleaseFileReference;
+use machine_config::{Architecture, Role};
 use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
 use machined_proto::v1::start_rollout_request::Part;
 use machined_proto::v1::{
@@ -39,7 +43,8 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
     let mut cluster = ControlPlaneClient::new(common)?;
     let (rollout, follow, format) = match command {
         RolloutCommand::Start(args) => {
-            let (rollout, gates) = start(&mut cluster, &args, None).await?;
+            let (rollout, gates) =
+                start(&mut cluster, &args, &releases::from_args(&args)?, None).await?;
             if args.dry_run {
                 warn_about_pods(&cluster.session, &rollout).await;
                 return files::print_to_stdout(&display::format_dry_run(&rollout, &gates));
@@ -106,17 +111,18 @@ pub(super) fn require_done(rollout: &Rollout) -> Result<(), Failure> {
 }
 
 /// Starts a rollout if `args` is set, and follows the cluster's rollout until it ends or needs manual
-/// action. The release file must contain `expected_version`.
+/// action. `releases` replaces those of `args`, and each must contain `expected_version`.
 pub(super) async fn start_and_follow(
     session: Session,
     args: Option<&StartRolloutArgs>,
+    releases: &[ReleaseFileReference],
     expected_version: Option<OsVersion>,
     timeout: Duration,
 ) -> Result<Rollout, Failure> {
     let targets = session.all_targets();
     let mut cluster = ControlPlaneClient { session, targets };
     if let Some(args) = args {
-        start(&mut cluster, args, expected_version).await?;
+        start(&mut cluster, args, releases, expected_version).await?;
     }
     let wait = true;
     cluster
@@ -318,14 +324,14 @@ fn needs_no_more_polls(
     }
 }
 
-fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> RolloutOrder {
+fn build_request(args: &StartRolloutArgs) -> RolloutOrder {
     // Round up, because zero seconds would select the machine's default.
     let seconds =
         |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
     RolloutOrder {
         release: Some(UpgradeWish {
             dry_run: args.dry_run,
-            ..release.map(ReleaseFile::metadata).unwrap_or_default()
+            ..UpgradeWish::default()
         }),
         options: Some(RolloutOptions {
             max_unavailable: args.options.max_unavailable.to_string(),
@@ -356,6 +362,7 @@ fn build_request(args: &StartRolloutArgs, release: Option<&ReleaseFile>) -> Roll
 async fn start(
     cluster: &mut ControlPlaneClient,
     args: &StartRolloutArgs,
+    releases: &[ReleaseFileReference],
     expected_version: Option<OsVersion>,
 ) -> Result<(Rollout, Vec<String>), Failure> {
     for warning in args
@@ -366,30 +373,15 @@ async fn start(
     {
         crate::tell!("warning: {warning}");
     }
-    let release = args
-        .release
-        .as_ref()
-        .map(|file| ReleaseFile::open(file, args.digest.as_deref()))
-        .transpose()?;
-    let release = release.as_ref();
-    if let Some((release, expected)) = release.zip(expected_version)
-        && release.version != expected.to_string()
-    {
-        let message = format!(
-            "the release file contains version {}, not {expected}",
-            release.version
-        );
-        return Err(
-            Failure::refused(message).with_next_step("correct release.version or release.file")
-        );
-    }
+    let releases = &releases::open(releases, expected_version)?;
+    let release = releases.first();
     let last = cluster
         .call_any(async |link| {
-            let request = build_request(args, release);
+            let request = build_request(args);
             Box::pin(extensions::start_with_extensions(
                 link,
                 request,
-                release,
+                releases,
                 &args.extensions,
             ))
             .await
@@ -426,27 +418,35 @@ async fn start(
     Ok((rollout, last.gates))
 }
 
-/// Sends the rollout request and uploads the release, if any, printing the progress. Returns the
+/// Sends the orders and uploads their releases, if any, printing the progress. Returns the
 /// machine's final response.
 async fn send_start_request(
     link: &ApiConnection,
-    request: RolloutOrder,
-    release: Option<&ReleaseFile>,
+    orders: BTreeMap<Architecture, RolloutOrder>,
+    releases: &[ReleaseFile],
 ) -> Result<StartRolloutResponse, Failure> {
     let (verb, mut progress) = ("rollout start", ProgressPrinter::new(link.target().label()));
-    let label = release.map_or("request", |_| "release");
-    let blobs = release.map(ReleaseFile::stream).transpose()?;
+    let label = releases.first().map_or("request", |_| "release");
+    let blobs = releases.iter().map(ReleaseFile::stream);
+    let blobs = blobs.collect::<Result<Vec<_>, _>>()?;
     let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
         match sent.part? {
             RequestPart::Wish(_) => None,
             RequestPart::Blob(blob) => Some(Part::Blob(blob)),
         }
     });
-    let parts = tokio_stream::once(Part::Order(request))
+    let announced: Vec<_> = orders.keys().map(|one| one.name()).collect();
+    let parts = tokio_stream::iter(Vec::from_iter(orders.into_values().map(Part::Order)))
         .chain(blobs)
         .map(|part| StartRolloutRequest { part: Some(part) });
+    let mut request = tonic::Request::new(parts);
+    if let Ok(value) = announced.join(",").parse() {
+        request
+            .metadata_mut()
+            .insert(ARCHITECTURES_METADATA_KEY, value);
+    }
     let mut responses = link
-        .await_response(verb, link.rollout_client().start_rollout(parts))
+        .await_response(verb, link.rollout_client().start_rollout(request))
         .await?;
     while let Some(response) = responses
         .message()

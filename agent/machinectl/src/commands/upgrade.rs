@@ -9,7 +9,7 @@ use machine_plan::formats::api_states::OsUpgradeState;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use machine_config::Role;
+use machine_config::{Architecture, Role};
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{
     PrepareUpgradeRequest, PrepareUpgradeResponse, StatusRequest, SystemVersions, UpgradeRequest,
@@ -40,6 +40,7 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// A machine's role and installed OS versions, and the preflight checks that it failed.
 struct UpgradeCandidate {
     role: String,
+    architecture: Architecture,
     system: SystemVersions,
     blockers: Vec<String>,
 }
@@ -61,7 +62,8 @@ struct SwitchResult {
 /// Upgrades the named machines to a release.
 pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Failure> {
     let release = &ReleaseFile::open(&args.release, args.digest.as_deref())?;
-    let extensions = &ExtensionFiles::for_release(&args.extensions.paths, release)?;
+    let extensions =
+        &ExtensionFiles::for_releases(&args.extensions.paths, std::slice::from_ref(release))?;
     let session = &Session::open(common)?;
     let version = release.version.as_str();
     let queried = fleet::run_concurrently(
@@ -69,6 +71,12 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
         |target| async move {
             let link = session.connect(&target).await?;
             let mut queried = query_candidate(&link).await?;
+            if let Some(why) = queried
+                .architecture
+                .describe_mismatch("release", release.architecture)
+            {
+                return Err(Failure::refused(format!("{}: {why}", target.label())));
+            }
             if queried.system.running != version {
                 let mut options = UpgradeWish {
                     dry_run: true,
@@ -189,10 +197,9 @@ fn is_older(version: &str, than: &str) -> bool {
 }
 
 async fn query_candidate(link: &ApiConnection) -> Result<UpgradeCandidate, Failure> {
-    let role = link
+    let version = link
         .await_response("version", link.machine_client().version(VersionRequest {}))
-        .await?
-        .role;
+        .await?;
     let system = link
         .await_response("status", link.machine_client().status(StatusRequest {}))
         .await?
@@ -205,7 +212,8 @@ async fn query_candidate(link: &ApiConnection) -> Result<UpgradeCandidate, Failu
         .with_next_step("reinstall the machine with the new version from an installer image; see docs/operations/reinstall.md")
     })?;
     Ok(UpgradeCandidate {
-        role,
+        role: version.role,
+        architecture: Architecture::from_features(&version.features),
         system,
         blockers: Vec::new(),
     })
@@ -485,6 +493,7 @@ mod tests {
             target: name.parse().unwrap(),
             result: Ok(UpgradeCandidate {
                 role: role.as_str().to_owned(),
+                architecture: Architecture::default(),
                 system: SystemVersions::default(),
                 blockers: Vec::new(),
             }),

@@ -1,5 +1,6 @@
 //! The `version` command, which shows the versions of the CLI and of machines.
 
+use machine_config::Architecture;
 use machined_proto::v1::{VersionRequest, VersionResponse};
 use serde_json::{Value, json};
 
@@ -36,6 +37,7 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
                 "KUBERNETES",
                 "OS",
                 "KERNEL",
+                "ARCHITECTURE",
             ];
             let rows = fleet::successes(&outcomes).map(|(node, response)| {
                 vec![
@@ -46,6 +48,7 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
                     response.kubernetes_version.clone(),
                     response.os.clone(),
                     response.kernel.clone(),
+                    Architecture::from_features(&response.features).to_string(),
                 ]
             });
             format!("machinectl {client}\n{}", format_table(&header, rows))
@@ -63,6 +66,7 @@ pub(super) fn version_to_json(response: &VersionResponse) -> Value {
         "kubernetesVersion": response.kubernetes_version,
         "os": response.os,
         "kernel": response.kernel,
+        "architecture": Architecture::from_features(&response.features),
         "bootId": response.boot_id,
     })
 }

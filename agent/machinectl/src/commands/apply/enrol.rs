@@ -6,6 +6,7 @@ use std::time::Duration;
 use machine_config::cluster_file::MachineEntry;
 use machine_pki::code::EnrolmentCode;
 
+use super::architectures;
 use super::execute::Executor;
 use super::installer::{installed_disks, list_disks};
 use super::observed::Found;
@@ -128,6 +129,7 @@ impl Executor<'_> {
             ))
             .with_next_step("run machinectl apply again"));
         }
+        architectures::check_new_machine(self.survey, &link).await?;
         let sent = if let Some(disks) = list_disks(&link).await? {
             let disks = installed_disks(&disks);
             // The survey cannot list the disks of a machine that shows an enrolment code.

@@ -10,7 +10,7 @@ use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRe
 use super::observed::{Survey, SurveyedMachine};
 use super::pacing::Pacing;
 use super::plan::{Action, Plan, RolloutTarget, Step};
-use super::{ManagedCluster, compare, report};
+use super::{ManagedCluster, architectures, compare, report};
 use crate::args::{
     ApplyClusterArgs, ExtensionFileArgs, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs,
 };
@@ -290,12 +290,16 @@ impl Executor<'_> {
     async fn run_rollout(&self, target: Option<&RolloutTarget>) -> Result<(), Failure> {
         let start = target.map(|target| self.rollout_args(target));
         let version = target.and_then(|target| target.release);
+        let releases = version.map_or_else(Vec::new, |_| {
+            architectures::releases_in_use(&self.cluster.file, self.survey)
+        });
         let own = &self.cluster.session;
         let session = Session::from_context(own.context.clone(), own.limits);
         let timeout = self.args.rollout_timeout;
         let ended = Box::pin(rollout::start_and_follow(
             session,
             start.as_ref(),
+            &releases,
             version,
             timeout,
         ))
@@ -316,14 +320,14 @@ impl Executor<'_> {
         let release = target.release.and(file.definition.release.as_ref());
         let paths = release.map_or_else(Vec::new, |_| file.definition.extension_files.clone());
         StartRolloutArgs {
-            release: release.map(|release| release.file.clone()),
+            release: Vec::new(),
             kubernetes: target
                 .kubernetes_minor
                 .map(|minor| VersionedComponent::ApiServer.format_version(minor)),
             etcd: target
                 .etcd_minor
                 .map(|minor| VersionedComponent::Etcd.format_version(minor)),
-            digest: release.and_then(|release| release.digest.clone()),
+            digest: Vec::new(),
             extensions: ExtensionFileArgs { paths },
             dry_run: false,
             options: RolloutOptionArgs {

@@ -1,11 +1,10 @@
 //! Compares a machine's extensions with the files that the cluster file provides.
 
-use std::path::Path;
-
 use machine_config::cluster_file::MachineEntry;
 
-use super::ManagedCluster;
 use super::observed::MachineExtensions;
+use super::{ManagedCluster, architectures};
+use crate::architecture::ArchitectureSupport;
 use crate::client::ApiConnection;
 use crate::cluster_file::ClusterFile;
 use crate::commands::extension::delivery::{self, Delivery, Needs};
@@ -13,21 +12,22 @@ use crate::commands::extension::file::ExtensionFiles;
 use crate::commands::extension::refusal;
 use crate::failure::Failure;
 
-/// Opens the files in `extensionFiles` and, if a config names an extension, those beside the release.
+/// Opens the files in `extensionFiles` and, if a config names an extension, those beside the releases.
 pub(super) fn open_files(file: &ClusterFile) -> Result<Delivery, Failure> {
     let files = ExtensionFiles::open(&file.definition.extension_files)?;
     let names = file.configs.extension_names().cloned().collect();
     let mut delivery = Delivery { files, names };
-    if let Some(release) = file
-        .definition
-        .release
-        .as_ref()
-        .filter(|_| !delivery.names.is_empty())
-    {
+    if delivery.names.is_empty() {
+        return Ok(delivery);
+    }
+    for release in architectures::release_files(file) {
+        let architecture = architectures::of_release(release);
         // The parent of a URL is no directory, so nothing is found there.
         delivery
             .files
-            .add_beside_release(Path::new(&release.file).parent(), None)?;
+            .add_beside_release(release.file.parent(), |file| {
+                architecture.is_none_or(|architecture| architecture == file.architecture)
+            })?;
     }
     Ok(delivery)
 }
@@ -60,7 +60,9 @@ pub(super) async fn observe(
     let Some(status) = &listed.status else {
         return Ok(MachineExtensions::default());
     };
-    let transfers = needs.transfers(files, &listed, &status.level);
+    let support = ArchitectureSupport::query(link).await?;
+    let mut transfers = needs.transfers(files, &listed, &status.level);
+    transfers.retain(|transfer| transfer.is_supported(support));
     let mut activated = transfers
         .iter()
         .filter(|transfer| transfer.activate)

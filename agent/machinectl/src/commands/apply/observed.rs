@@ -11,6 +11,7 @@ use machined_proto::v1::{EtcdMember, KubernetesNode};
 
 use super::erased_disks::ErasedDisk;
 use super::takeover::TakeoverSurvey;
+use crate::architecture::ArchitectureSupport;
 use crate::charts::record::ChartRecord;
 
 /// Everything that was observed about a cluster at one time.
@@ -85,6 +86,7 @@ pub(super) struct ConfiguredMachine {
     pub(super) lost_in_reset: Vec<String>,
     pub(super) reset_warnings: Vec<String>,
     pub(super) os_version: Option<OsVersion>,
+    pub(super) architecture: ArchitectureSupport,
     /// The lowest and the highest minor version of the machine's Kubernetes components.
     pub(super) kubernetes_minors: Option<(u16, u16)>,
     pub(super) etcd_minor: Option<u16>,
@@ -176,6 +178,17 @@ impl Survey {
             .iter()
             .filter_map(SurveyedMachine::configured)
             .any(|machine| machine.is_in_takeover)
+    }
+
+    /// Returns the name of a control plane whose agent is from before arm64 support.
+    pub(super) fn x86_64_only_control_plane(&self) -> Option<&str> {
+        let older = self.machines.iter().find(|machine| {
+            machine.is_configured_control_plane()
+                && machine
+                    .configured()
+                    .is_some_and(|found| found.architecture.is_x86_64_only)
+        });
+        Some(&older?.name)
     }
 
     pub(super) fn is_configured(&self, name: &str) -> bool {

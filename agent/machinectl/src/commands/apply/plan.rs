@@ -14,8 +14,8 @@ mod upgrade;
 
 use std::collections::BTreeSet;
 
-use machine_config::Role;
 use machine_config::cluster_file::MachineState;
+use machine_config::{Architecture, Role};
 use machine_plan::formats::os_version::OsVersion;
 use serde::Serialize;
 
@@ -27,6 +27,8 @@ pub(super) use upgrade::RolloutTarget;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Goal {
     pub(super) release: Option<OsVersion>,
+    /// The CPU architectures of the release files. `None` if one is unknown until it is downloaded.
+    pub(super) release_architectures: Option<BTreeSet<Architecture>>,
     pub(super) kubernetes_minor: u16,
     pub(super) etcd_minor: Option<u16>,
     /// The workers that rollouts leave out.
@@ -124,6 +126,7 @@ pub(super) enum BlockerKind {
     NeedsCode,
     StillResponds,
     Downgrade,
+    MissingRelease,
     UnlistedControlPlane,
     MissingExtension,
     ExtensionsFailed,
@@ -214,7 +217,7 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.plan_removals();
     let defers_configs = planner.plan_configs(has_rollout);
     planner.plan_extensions(defers_configs);
-    planner.plan_enrolments(defers_configs);
+    planner.plan_enrolments(defers_configs || planner.rollout_adds_arm64_support());
     planner.plan_takeover_verification();
     planner.check_contact();
     planner.plan_bootstrap();

@@ -17,6 +17,7 @@ use machined_proto::v1::{
 use super::erased_disks::{self, ErasedDisk};
 use super::observed::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
 use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision, takeover};
+use crate::architecture::ArchitectureSupport;
 use crate::charts::record::ChartRecord;
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
@@ -345,7 +346,9 @@ async fn observe(
     let is_ready = status.node_ready || !cluster.expects_ready(&entry.name);
     let scrub = |text: &String| cluster.file.definition.scrub(text.clone());
     let stored = Box::pin(compare::StoredConfig::fetch(link)).await?;
+    let architecture = Box::pin(ArchitectureSupport::query(link)).await?;
     let mut machine = ConfiguredMachine {
+        architecture,
         generation: status.generation,
         newest_generation: stored.newest().map_or(0, |newest| newest.number),
         charts: ChartRecord::all_in(&stored.text),

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use machine_config::MachineConfig;
+use machine_config::{Architecture, MachineConfig};
 use machined_proto::v1::{ExtensionHeader, ListExtensionsRequest, ListExtensionsResponse};
 
 use super::file::{ExtensionFile, ExtensionFiles, wrong_level};
+use crate::architecture::ArchitectureSupport;
 use crate::args::{ExtensionFileArgs, GlobalArgs};
 use crate::client::ApiConnection;
 use crate::documents::ConfigDocument;
@@ -54,6 +55,11 @@ impl<'a> Transfer<'a> {
             activate,
             is_stored,
         }
+    }
+
+    /// Whether the machine's agent can read the file's manifest.
+    pub fn is_supported(&self, support: ArchitectureSupport) -> bool {
+        !support.is_x86_64_only || self.file.architecture == Architecture::X86_64
     }
 
     /// Uploads the file and prints the progress. A dry run only has the machine check its signature and size.
@@ -198,18 +204,26 @@ impl Delivery {
         let (link, listed) = connect_when_configured(session, target, timeout).await?;
         let level = listed.status.as_ref().map_or("", |status| &status.level);
         let needs = Needs::of_config(config, &self.names);
-        for transfer in needs.transfers(&self.files, &listed, level) {
-            transfer.send(&link, false).await?;
-        }
         let is_stored = |name: &str| {
             listed
                 .files
                 .iter()
                 .any(|file| file.name == name && file.level == level)
         };
+        let support = ArchitectureSupport::query(&link).await?;
+        self.files
+            .require_architecture((target.label(), support.own), |file| {
+                needs.wanted.contains(&file.build.name) && !is_stored(&file.build.name)
+            })?;
+        for transfer in needs.transfers(&self.files, &listed, level) {
+            if transfer.is_supported(support) {
+                transfer.send(&link, false).await?;
+            }
+        }
         let is_misfit = |file: &&ExtensionFile| {
             let name = &file.build.name;
             file.is_named()
+                && file.architecture == support.own
                 && needs.wanted.contains(name)
                 && self.files.find(name, level).is_none()
                 && !is_stored(name)

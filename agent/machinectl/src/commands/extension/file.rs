@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use machine_config::Architecture;
 use machine_plan::extensions::ExtensionManifest;
 use machined_proto::v1::extension_part::Part;
 use machined_proto::v1::{self, ExtensionHeader, ExtensionPart};
@@ -29,6 +30,7 @@ enum Origin {
 #[derive(Debug)]
 pub struct ExtensionFile {
     pub build: v1::ExtensionFile,
+    pub architecture: Architecture,
     archive: SignedArchive,
     image: Extent,
     origin: Origin,
@@ -49,6 +51,7 @@ impl ExtensionFile {
                 bytes: manifest.image.bytes,
                 received_ms: 0,
             },
+            architecture: manifest.architecture,
             archive,
             origin,
         })
@@ -134,39 +137,111 @@ impl ExtensionFiles {
         Ok(files)
     }
 
-    /// Opens `paths` and the files beside a release, and keeps those that fit the release.
-    pub fn for_release(paths: &[PathBuf], release: &ReleaseFile) -> Result<Self, Failure> {
-        let (mut files, level) = (Self::open(paths)?, &release.extension_level);
-        files.add_beside_release(release.directory(), Some(level))?;
-        files.keep_level(level, &format!("version {}", release.version))?;
+    /// Opens `paths` and the files beside the releases, and keeps those that fit one of the releases.
+    pub fn for_releases(paths: &[PathBuf], releases: &[ReleaseFile]) -> Result<Self, Failure> {
+        let (mut files, mut systems) = (Self::open(paths)?, Vec::new());
+        for release in releases {
+            let level = release.extension_level.as_str();
+            files.add_beside_release(release.directory(), |file| file.build.level == level)?;
+            systems.push((release.architecture, level));
+        }
+        if let Some(release) = releases.first() {
+            files.keep_levels(&systems, &format!("version {}", release.version))?;
+        }
         Ok(files)
     }
 
-    /// Adds the files in a release's directory, optionally only those of one level. The user has not asked
-    /// for them, so an unreadable one is only a warning. A machine that needs it refuses the release.
+    /// Adds those files in a release's directory that `is_wanted` selects. The user has not asked for
+    /// them, so an unreadable one is only a warning. A machine that needs it refuses the release.
     pub fn add_beside_release(
         &mut self,
         directory: Option<&Path>,
-        level: Option<&str>,
+        is_wanted: impl Fn(&ExtensionFile) -> bool,
     ) -> Result<(), Failure> {
         for path in directory.into_iter().flat_map(list_directory).flatten() {
             match ExtensionFile::read(&path, Origin::BesideRelease) {
-                Ok(file) if level.is_some_and(|level| level != file.build.level) => {}
-                Ok(file) => self.insert(file)?,
+                Ok(file) if is_wanted(&file) => self.insert(file)?,
+                Ok(_) => {}
                 Err(why) => crate::tell!("warning: ignoring {}: {why}", path.display()),
             }
         }
         Ok(())
     }
 
-    /// Drops the files of other levels. Fails if the user has named one, and no file replaces it.
-    pub fn keep_level(&mut self, level: &str, system: &str) -> Result<(), Failure> {
-        let is_useless =
-            |file: &&ExtensionFile| file.is_named() && self.find(&file.build.name, level).is_none();
-        if let Some(file) = self.iter().find(is_useless) {
-            return Err(wrong_level(file, system, level));
+    /// Keeps the files that fit one of `levels`, which has the level of `system` for each of its
+    /// architectures. Fails if the user has named another file, and no file replaces it.
+    pub fn keep_levels(
+        &mut self,
+        levels: &[(Architecture, &str)],
+        system: &str,
+    ) -> Result<(), Failure> {
+        let fits = |file: &ExtensionFile| levels.contains(&(file.architecture, &file.build.level));
+        for file in self.iter().filter(|file| file.is_named() && !fits(file)) {
+            let mut siblings = self
+                .iter()
+                .filter(|other| other.build.name == file.build.name);
+            match levels
+                .iter()
+                .find(|(architecture, _)| *architecture == file.architecture)
+            {
+                Some((_, level)) if self.find(&file.build.name, level).is_none() => {
+                    return Err(wrong_level(file, system, level));
+                }
+                None if !siblings.any(fits) => {
+                    let own =
+                        Architecture::join(levels.iter().map(|(architecture, _)| *architecture));
+                    return Err(Failure::refused(format!(
+                        "{} is built for CPU architecture {}, but {system} is for {own}",
+                        file.path().display(),
+                        file.architecture
+                    ))
+                    .with_next_step(format!("use the extension for {own}")));
+                }
+                _ => {}
+            }
         }
-        self.0.retain(|(_, own), _| own == level);
+        self.0.retain(|_, file| fits(file));
+        Ok(())
+    }
+
+    /// Returns the level of the files for an architecture whose machines cannot be asked for theirs.
+    /// Files that the user has named decide over those in directories.
+    pub fn only_level_for(&self, architecture: Architecture) -> Result<Option<String>, Failure> {
+        let files = || self.iter().filter(|file| file.architecture == architecture);
+        let origin = files().map(|file| file.origin).max();
+        let mut preferred = files().filter(|file| Some(file.origin) == origin);
+        let level = preferred.next().map(|file| &file.build.level);
+        if preferred.any(|file| Some(&file.build.level) != level) {
+            return Err(Failure::usage(format!(
+                "the extension files for {architecture} are built for several OS versions"
+            ))
+            .with_next_step("name only the files for the OS version that the cluster runs"));
+        }
+        Ok(level.cloned())
+    }
+
+    /// Fails if the user has named a file that `is_for_machine` selects, but the machine's architecture
+    /// has no file of that extension.
+    pub fn require_architecture(
+        &self,
+        (machine, own): (&str, Architecture),
+        is_for_machine: impl Fn(&ExtensionFile) -> bool,
+    ) -> Result<(), Failure> {
+        for file in self
+            .iter()
+            .filter(|file| file.is_named() && is_for_machine(file))
+        {
+            let replaces = |other: &ExtensionFile| {
+                other.build.name == file.build.name && other.architecture == own
+            };
+            let mismatch = own.describe_mismatch("extension", file.architecture);
+            if let Some(why) = mismatch.filter(|_| !self.iter().any(replaces)) {
+                return Err(Failure::refused(format!(
+                    "{machine}: {}: {why}",
+                    file.path().display()
+                )));
+            }
+        }
         Ok(())
     }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use machine_config::Architecture::{self, Arm64, X86_64};
+
 use super::delivery::Needs;
 use super::*;
 
@@ -10,8 +12,18 @@ const OLD: &str = "0000000000000001";
 const NEW: &str = "0000000000000002";
 
 fn write_extension(path: &Path, name: &str, level: &str, version: &str) -> PathBuf {
+    write_extension_for(X86_64, path, name, level, version)
+}
+
+fn write_extension_for(
+    architecture: Architecture,
+    path: &Path,
+    name: &str,
+    level: &str,
+    version: &str,
+) -> PathBuf {
     let manifest = json!({
-        "format": 1, "product": "machined-extension", "architecture": "x86-64", "name": name, "version": version, "level": level,
+        "format": 1, "product": "machined-extension", "architecture": architecture, "name": name, "version": version, "level": level,
         "image": { "bytes": 2000, "sha256": "a".repeat(64), "hashOffset": 1, "rootHash": "a".repeat(64) },
     });
     let mut archive = tar::Builder::new(std::fs::File::create(path).unwrap());
@@ -43,7 +55,10 @@ fn named_file_wins_and_two_builds_in_one_directory_are_refused() {
     );
     let mut files = ExtensionFiles::open(&[directory, first]).unwrap();
     assert_eq!(files.find("zfs", OLD).unwrap().build.version, "1");
-    let error = files.keep_level(NEW, "version 2.0.0").unwrap_err().message;
+    let error = files
+        .keep_levels(&[(X86_64, NEW)], "version 2.0.0")
+        .unwrap_err()
+        .message;
     assert!(
         error.ends_with(&format!(
             "is built for level {OLD}, but version 2.0.0 needs level {NEW}"
@@ -126,4 +141,44 @@ fn machine_gets_only_its_own_extensions_and_a_control_plane_also_those_of_other_
         states,
         ["needs-reboot", "stored", "stored", "stored", "missing"]
     );
+}
+
+#[test]
+fn file_for_another_architecture_is_refused_only_if_no_file_replaces_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let paths = [(X86_64, OLD), (Arm64, NEW)].map(|(architecture, level)| {
+        write_extension_for(
+            architecture,
+            &directory.path().join(level),
+            "lvm",
+            level,
+            "1",
+        )
+    });
+    let mut single = ExtensionFiles::open(&paths[..1]).unwrap();
+    let error = single
+        .require_architecture(("w1", Arm64), |_| true)
+        .unwrap_err()
+        .message;
+    assert!(
+        error.contains("architecture x86-64, but this machine is arm64"),
+        "{error}"
+    );
+    let error = single
+        .keep_levels(&[(Arm64, NEW)], "version 2.0.0")
+        .unwrap_err()
+        .message;
+    assert!(
+        error.ends_with("architecture x86-64, but version 2.0.0 is for arm64"),
+        "{error}"
+    );
+
+    let mut both = ExtensionFiles::open(&paths).unwrap();
+    both.require_architecture(("w1", Arm64), |_| true).unwrap();
+    assert_eq!(both.only_level_for(Arm64).unwrap().as_deref(), Some(NEW));
+    both.keep_levels(&[(X86_64, OLD), (Arm64, NEW)], "version 2.0.0")
+        .unwrap();
+    assert_eq!(both.iter().count(), 2);
+    both.keep_levels(&[(Arm64, NEW)], "version 2.0.0").unwrap();
+    assert!(both.find("lvm", OLD).is_none() && both.find("lvm", NEW).is_some());
 }

@@ -1,12 +1,17 @@
-//! Gives a control plane the extension files of a rollout.
+//! Builds one order for each CPU architecture, and gives a control plane the extension files of a
+//! rollout.
 
-use machined_proto::v1::{RolloutOrder, StartRolloutResponse};
+use std::collections::BTreeMap;
+
+use machine_config::Architecture;
+use machined_proto::v1::{RolloutOrder, StartRolloutResponse, UpgradeWish};
 
 use super::send_start_request;
+use crate::architecture::ArchitectureSupport;
 use crate::args::ExtensionFileArgs;
 use crate::client::ApiConnection;
 use crate::commands::extension::delivery::{self, Transfer};
-use crate::commands::extension::file::ExtensionFiles;
+use crate::commands::extension::file::{ExtensionFile, ExtensionFiles};
 use crate::commands::upgrade::file::ReleaseFile;
 use crate::failure::Failure;
 
@@ -14,49 +19,97 @@ use crate::failure::Failure;
 /// machines need, and only those and the ones that the user has named are uploaded.
 pub(super) async fn start_with_extensions(
     link: &ApiConnection,
-    mut request: RolloutOrder,
-    release: Option<&ReleaseFile>,
+    request: RolloutOrder,
+    mut releases: &[ReleaseFile],
     args: &ExtensionFileArgs,
 ) -> Result<StartRolloutResponse, Failure> {
-    let mut files = match release {
-        Some(release) => ExtensionFiles::for_release(&args.paths, release)?,
-        None => ExtensionFiles::open(&args.paths)?,
-    };
+    let support = ArchitectureSupport::query(link).await?;
+    // An older agent can still upgrade an x86-64 cluster. An arm64 machine would refuse that release.
+    if support.is_x86_64_only && releases.len() > 1 {
+        releases = &releases[..1];
+    }
+    let dry_run = request.release.as_ref().is_some_and(|head| head.dry_run);
+    let mut files = ExtensionFiles::for_releases(&args.paths, releases)?;
     if files.is_empty() {
-        return send_start_request(link, request, release).await;
+        let orders = build_orders(&request, releases, [].into_iter(), dry_run);
+        return send_start_request(link, orders, releases).await;
     }
     let listed = delivery::list(link).await?;
-    if release.is_none() {
+    if releases.is_empty() {
         let level = listed.status.as_ref().map_or("", |status| &status.level);
-        files.keep_level(level, &format!("the OS of {}", link.target()))?;
-        if files.is_empty() {
-            return Err(Failure::refused(format!(
-                "none of the extension files is built for level {level}, which {} runs",
-                link.target()
-            ))
-            .with_next_step("use the extension files of the OS release that the cluster runs"));
-        }
+        keep_running_levels(&mut files, link, support, level)?;
     }
-    let mut rehearsal = request.clone();
-    let dry_run = std::mem::replace(&mut rehearsal.release.get_or_insert_default().dry_run, true);
-    rehearsal.extensions = files.iter().map(|file| file.build.clone()).collect();
-    let response = send_start_request(link, rehearsal, None).await?;
+    let rehearsal = build_orders(&request, releases, files.iter(), true);
+    let response = send_start_request(link, rehearsal, &[]).await?;
     let Some(rollout) = &response.rollout else {
         return Ok(response);
     };
-    for file in files.iter() {
-        let is_delivered = rollout.extensions.get(&file.build.name) == Some(&file.build.id);
-        if is_delivered || file.is_named() {
-            Transfer::new(file, false, &listed)
-                .send(link, dry_run)
-                .await?;
-        }
-        request
-            .extensions
-            .extend(is_delivered.then(|| file.build.clone()));
+    let is_delivered =
+        |file: &&ExtensionFile| rollout.extensions.values().any(|id| *id == file.build.id);
+    for file in files
+        .iter()
+        .filter(|file| is_delivered(file) || file.is_named())
+    {
+        Transfer::new(file, false, &listed)
+            .send(link, dry_run)
+            .await?;
     }
     if dry_run {
         return Ok(response);
     }
-    send_start_request(link, request, release).await
+    let orders = build_orders(&request, releases, files.iter().filter(is_delivered), false);
+    send_start_request(link, orders, releases).await
+}
+
+/// Keeps the files for the OS version that the cluster runs. `level` is the control plane's.
+fn keep_running_levels(
+    files: &mut ExtensionFiles,
+    link: &ApiConnection,
+    support: ArchitectureSupport,
+    level: &str,
+) -> Result<(), Failure> {
+    let mut others = Vec::new();
+    for other in Architecture::ALL {
+        if other != support.own && !support.is_x86_64_only {
+            others.extend(files.only_level_for(other)?.map(|level| (other, level)));
+        }
+    }
+    let others = others.iter().map(|(other, level)| (*other, level.as_str()));
+    let levels: Vec<_> = others.chain([(support.own, level)]).collect();
+    files.keep_levels(&levels, &format!("the OS of {}", link.target()))?;
+    if files.is_empty() {
+        return Err(Failure::refused(format!(
+            "none of the extension files is built for level {level}, which {} runs",
+            link.target()
+        ))
+        .with_next_step("use the extension files of the OS release that the cluster runs"));
+    }
+    Ok(())
+}
+
+/// Returns a copy of `request` for each architecture that has a release or an extension, and at least
+/// one copy.
+fn build_orders<'a>(
+    request: &RolloutOrder,
+    releases: &[ReleaseFile],
+    files: impl Iterator<Item = &'a ExtensionFile>,
+    dry_run: bool,
+) -> BTreeMap<Architecture, RolloutOrder> {
+    let order_with = |head: UpgradeWish| RolloutOrder {
+        release: Some(UpgradeWish { dry_run, ..head }),
+        ..request.clone()
+    };
+    let mut orders: BTreeMap<_, _> = releases
+        .iter()
+        .map(|release| (release.architecture, order_with(release.metadata())))
+        .collect();
+    for file in files {
+        let order = orders.entry(file.architecture);
+        let order = order.or_insert_with(|| order_with(UpgradeWish::default()));
+        order.extensions.push(file.build.clone());
+    }
+    if orders.is_empty() {
+        orders.insert(Architecture::default(), order_with(UpgradeWish::default()));
+    }
+    orders
 }

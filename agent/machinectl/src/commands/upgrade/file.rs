@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use machine_config::Architecture;
 use machine_plan::upgrade::release::ReleaseManifest;
 use machined_proto::v1::prepare_upgrade_request::Part;
 use machined_proto::v1::{PrepareUpgradeRequest, UpgradeWish};
@@ -18,6 +19,7 @@ pub struct ReleaseFile {
     archive: SignedArchive,
     /// The OS version from the release's manifest.
     pub version: String,
+    pub architecture: Architecture,
     /// The level of the extensions that fit the release. Empty if the release supports none.
     pub extension_level: String,
     parts: Vec<Extent>,
@@ -69,6 +71,11 @@ impl ReleaseFile {
         Ok(opened)
     }
 
+    /// Returns the architecture of a local release file, or `None` if the file cannot be read.
+    pub fn read_architecture(path: &Path) -> Option<Architecture> {
+        Some(read_release(path).ok()?.architecture)
+    }
+
     /// Returns the manifest, keys and signatures, which are sent before the image parts.
     pub fn metadata(&self) -> UpgradeWish {
         self.archive.metadata.clone()
@@ -112,13 +119,14 @@ fn read_release(path: &Path) -> Result<ReleaseFile, String> {
         parts: parts.collect::<Result<_, _>>()?,
         archive,
         version: manifest.version.to_string(),
+        architecture: manifest.architecture,
         extension_level: manifest.extension_level,
         download_dir: None,
     })
 }
 
 #[cfg(test)]
-mod tests {
+pub(in crate::commands) mod tests {
     use std::fs::File;
     use std::path::PathBuf;
 
@@ -130,8 +138,17 @@ mod tests {
     use crate::signed_archive::CHUNK_SIZE;
 
     fn write_release_file(folder: &Path, kernel: &[u8], declared_size: usize) -> PathBuf {
+        write_release_file_for(folder, ("x86-64", "1.2.0"), kernel, declared_size)
+    }
+
+    pub(in crate::commands) fn write_release_file_for(
+        folder: &Path,
+        (architecture, version): (&str, &str),
+        kernel: &[u8],
+        declared_size: usize,
+    ) -> PathBuf {
         let manifest = json!({
-            "format": 1, "product": "machined", "architecture": "x86-64", "version": "1.2.0", "kubernetes": "v1.37.3", "etcd": "v3.7.4",
+            "format": 1, "product": "machined", "architecture": architecture, "version": version, "kubernetes": "v1.37.3", "etcd": "v3.7.4",
             "parts": [
                 { "name": "usr", "bytes": 3, "sha256": "0a".repeat(32), "to": { "partition": {
                     "type": "8484680c-9521-48c6-9c11-b0720656f69e", "name": "usr-1.2.0", "id": "8484680c-9521-48c6-9c11-b0720656f69e",
@@ -140,7 +157,7 @@ mod tests {
             ],
             "start": { "image": "EFI/machined/1.2.0.efi", "arguments": "quiet" },
         });
-        let path = folder.join("release");
+        let path = folder.join(format!("{architecture}-{version}.release"));
         let mut archive = tar::Builder::new(File::create(&path).unwrap());
         let manifest = manifest.to_string();
         for (name, content) in [

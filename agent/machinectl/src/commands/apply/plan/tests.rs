@@ -1,6 +1,7 @@
 use machine_plan::formats::api_states::RolloutPhase;
 use machined_proto::v1::{EtcdMember, KubernetesNode};
 
+mod architectures;
 mod charts;
 mod mistakes;
 mod rollout_warnings;

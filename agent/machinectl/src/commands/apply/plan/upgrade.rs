@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::Role;
+use machine_config::{Architecture, Role};
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::formats::os_version::OsVersion;
 
@@ -40,6 +40,7 @@ impl Planner<'_> {
                 (Phase::Rollout, Action::FollowRollout)
             }
             Some(RolloutPhase::Waiting | RolloutPhase::Aborted | RolloutPhase::Done) | None => {
+                self.check_release_architectures();
                 let except = self.workers_to_leave_out();
                 self.plan.rollout = Some(RolloutTarget { except, ..target });
                 (Phase::Rollout, Action::StartRollout)
@@ -52,6 +53,46 @@ impl Planner<'_> {
             machine,
         });
         true
+    }
+
+    /// Refuses the rollout if a machine that it must upgrade has no release for its architecture.
+    fn check_release_architectures(&mut self) {
+        let (goal, survey) = (self.goal, self.survey);
+        let Some((version, available)) = goal.release.zip(goal.release_architectures.as_ref())
+        else {
+            return;
+        };
+        let machines = survey.machines.iter();
+        let mut machines =
+            machines.filter(|machine| machine.is_present() && !goal.except.contains(&machine.name));
+        let missing = machines.find_map(|machine| {
+            let found = machine.configured()?;
+            let own = found.architecture.own;
+            (found.os_version? < version && !available.contains(&own))
+                .then_some((&machine.name, own))
+        });
+        if let Some((name, own)) = missing {
+            let message = format!(
+                "{name} is {own}, but the cluster file has a release only for {}",
+                Architecture::join(available.iter().copied())
+            );
+            let next = format!("add the release for {own} to release.files");
+            self.block(BlockerKind::MissingRelease, Some(name), message, &next);
+        }
+    }
+
+    /// Whether new machines must wait for the rollout, because they may be arm64 and a control plane's
+    /// agent is too old for that.
+    pub(super) fn rollout_adds_arm64_support(&self) -> bool {
+        let (rollout, architectures) = (&self.plan.rollout, &self.goal.release_architectures);
+        rollout
+            .as_ref()
+            .is_some_and(|target| target.release.is_some())
+            && architectures
+                .as_ref()
+                .is_some_and(|all| all.contains(&Architecture::Arm64))
+            && self.plan.is_running
+            && self.survey.x86_64_only_control_plane().is_some()
     }
 
     /// Returns the file's versions that some machine does not run yet, and refuses downgrades.

@@ -1,0 +1,52 @@
+//! Finds out a machine's CPU architecture, and whether its agent supports other architectures.
+
+use machine_config::Architecture;
+use machine_plan::rollout::{ARCHITECTURES_METADATA_KEY, MIXED_ROLLOUTS_FEATURE};
+use machined_proto::v1::{InstallRequest, VersionRequest};
+
+use crate::client::ApiConnection;
+use crate::failure::Failure;
+
+/// What a configured machine reports about CPU architectures.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ArchitectureSupport {
+    pub own: Architecture,
+    /// Whether the agent is from before arm64 support, and refuses every file for arm64.
+    pub is_x86_64_only: bool,
+}
+
+impl ArchitectureSupport {
+    pub async fn query(link: &ApiConnection) -> Result<Self, Failure> {
+        let mut client = link.machine_client();
+        let version = link.await_response("version", client.version(VersionRequest {}));
+        let features = version.await?.features;
+        Ok(Self {
+            own: Architecture::from_features(&features),
+            is_x86_64_only: !features
+                .iter()
+                .any(|feature| feature == MIXED_ROLLOUTS_FEATURE),
+        })
+    }
+}
+
+/// Returns the architecture of a machine without a config. An `Install` request without a config
+/// writes nothing, and both its response and its refusal have the architecture.
+pub async fn query_unconfigured(link: &ApiConnection) -> Result<Architecture, Failure> {
+    let call = async {
+        let metadata = match link
+            .enrolment_client()
+            .install(InstallRequest::default())
+            .await
+        {
+            Ok(response) => response.metadata().clone(),
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+                status.metadata().clone()
+            }
+            Err(status) => return Err(link.grpc_status_to_failure("install", &status)),
+        };
+        let name = metadata.get(ARCHITECTURES_METADATA_KEY);
+        let name = name.and_then(|name| name.to_str().ok());
+        Ok(name.and_then(|name| name.parse().ok()).unwrap_or_default())
+    };
+    link.with_call_timeout("install", Box::pin(call)).await
+}
