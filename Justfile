@@ -4,7 +4,12 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 
 cache := env("XDG_CACHE_HOME", env("HOME") / ".cache") / "machined"
 profile := "image"
-bin := justfile_directory() / "target" / profile
+
+# ARCH=arm64 or ARCH=x86-64 makes the `build` and `release` recipes build for that CPU architecture. A cross build has folders of its own.
+cross := `[ -z "${ARCH:-}" ] || bash -c '. image/lib.sh; echo "$arch_suffix"' just`
+cargo_output := `[ -z "${ARCH:-}" ] && echo target || bash -c '. image/lib.sh; echo "$cargo_output"' just`
+bin := justfile_directory() / cargo_output / profile
+current_image := cache / "current-image" + cross
 
 # Test recipes build the whole workspace and select their tests with filters. Selecting packages would change the features of
 # the dependencies, so Cargo would compile them again.
@@ -33,12 +38,16 @@ demo: preflight setup
 
 # Boots three control planes and a worker, replaces a lost machine and recovers a lost quorum. Up to an hour without KVM.
 [group('try')]
-demo-ha *args: image qemu
+demo-ha *args: native image qemu
     image/programs.sh image/demo-ha.sh "{{ cache }}/current-image" {{ quote(bin) }}/machinectl {{ args }}
 
 [private]
-preflight:
+preflight: native
     @.ci/preflight native demo
+
+[private]
+native:
+    @[ -z "{{ cross }}" ] || { echo "this recipe runs programs on this host: unset ARCH. To test the arm64 image, run: just e2e arm64" >&2; exit 2; }
 
 [private]
 demo-cluster:
@@ -46,18 +55,18 @@ demo-cluster:
 
 # Everything that needs no VM. Run it before each commit.
 [group('test')]
-check: setup
+check: native setup
     @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces
 
 # `check` and the default booted tests. CI runs this.
 [group('test')]
-test: setup
+test: native setup
     @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces test-images bios booted
 
 # Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
 [positional-arguments]
-e2e *SUITE_AND_TEST: setup
+e2e *SUITE_AND_TEST: native setup
     @.ci/e2e.py "$@"
 
 # Checks formatting and lints: Rust, shell, Python and Go.
@@ -126,38 +135,38 @@ macos: setup
 
 # Lists the packages of a built image for which Debian has a newer version. Fails if one is a security update.
 [group('more checks')]
-outdated image=(cache / "current-image"):
+outdated image=current_image:
     @image/outdated.sh {{ quote(image) }}
 
 # Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade tunnel join learner load endpoint balancer agents terraform look rollout diagnostics secrets sizes.
 [group('more checks')]
-bench *parts: release
+bench *parts: native release
     .ci/results.py bench {{ quote(parts) }} image/bench.sh target/release/machined target/release/machinectl {{ parts }}
 
 # Builds the agent and machinectl for tests and local clusters, in target/image.
 [group('build')]
 binaries: setup
-    cargo build --profile {{ profile }} -p machined -p machined-offsite -p machinectl
+    image/cargo.sh build --profile {{ profile }} -p machined -p machined-offsite -p machinectl
 
 # Builds the node image, and links the matching kubectl beside machinectl.
 [group('build')]
 image: binaries
-    ln -sfn "$(MACHINED_BINARY=target/{{ profile }}/machined image/build.sh)" "{{ cache }}/current-image"
-    ln -sfn "$(image/kubernetes.sh)/kubectl" target/{{ profile }}/kubectl
+    image=$(MACHINED_BINARY={{ quote(bin) }}/machined image/build.sh); ln -sfn "$image" "{{ current_image }}"
+    [ -n "{{ cross }}" ] || ln -sfn "$(image/kubernetes.sh)/kubectl" target/{{ profile }}/kubectl
 
 # Builds the installer images: medium.iso for USB sticks and drives, medium.efi for PXE and HTTP boot.
 [group('build')]
 media: image
-    @ls -l "$(image/media.sh "{{ cache }}/current-image")"/*
+    @ls -l "$(image/media.sh "{{ current_image }}")"/*
 
 # Builds a system extension from a recipe directory, or one in image/extensions, for a release's kit or the built image.
 [group('build')]
-extension recipe kit=(cache / "current-image/kit") folder="target/extensions": setup
+extension recipe kit=(current_image / "kit") folder=("target/extensions" + cross): setup
     image/extension.sh {{ quote(recipe) }} {{ quote(kit) }} {{ quote(folder) }}
 
 # Builds the Terraform provider as a filesystem mirror in target/provider.
 [group('build')]
-provider: binaries
+provider: native binaries
     @.ci/tool go >/dev/null
     rm -rf target/provider
     agent/terraform-provider/package.sh target/{{ profile }}/machinectl target/provider
@@ -185,35 +194,35 @@ regenerate: nextest
 # Builds and signs all files of a release, in target/dist.
 [group('release')]
 dist: setup
-    image/dist/dist.sh target/dist
+    image/dist/dist.sh target/dist{{ cross }}
 
 # Builds target/dist's commit again from empty caches, and compares the files. An hour on two cores.
 [group('release')]
 dist-again: setup
-    image/dist/again.sh target/dist
+    image/dist/again.sh target/dist{{ cross }}
 
 # Builds the optimised, stripped binaries of a release.
 [group('release')]
 release: setup
     image/dist/binaries.sh
-    ls -l target/release/machined target/release/machined-offsite target/release/machinectl
+    ls -l {{ cargo_output }}/release/{machined,machined-offsite,machinectl}
 
 # Builds the signed file that `machinectl upgrade` installs, with this version number.
 [group('release')]
 release-file version: binaries
-    MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION={{ version }} image/release.sh "target/release-file/machined-{{ version }}.release"
+    MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_VERSION={{ version }} image/release.sh "target/release-file/machined-{{ version }}{{ cross }}.release"
 
 # Packages machinectl as a .deb and a .tar.gz in target/package. It is named machinedctl there, because systemd has a machinectl.
 [group('release')]
 package: binaries
-    agent/machinectl/dist/package.sh target/{{ profile }}/machinectl target/package
+    agent/machinectl/dist/package.sh {{ quote(bin) }}/machinectl target/package
 
 # Packs the node image into one file, for `machinectl cluster create --image` on other workstations.
 [group('release')]
 archive: image
     mkdir -p target/package
-    image/dist/archive.sh "{{ cache }}/current-image" target/package/machined-image.tar.gz
-    sha256sum target/package/machined-image.tar.gz
+    image/dist/archive.sh "{{ current_image }}" target/package/machined-image{{ cross }}.tar.gz
+    sha256sum target/package/machined-image{{ cross }}.tar.gz
 
 # Installs the packages that building needs.
 [group('install')]
@@ -222,7 +231,7 @@ setup:
 
 # Installs the programs that tests need.
 [group('install')]
-nextest:
+nextest: native
     @.ci/setup tests
 
 # Installs QEMU, UEFI firmware and swtpm.

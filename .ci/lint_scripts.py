@@ -49,7 +49,9 @@ def lint_python(files: list[Path]) -> bool:
     ]
     # One run per file, because scripts in different folders may have the same module name.
     # --follow-imports=silent hides errors in exempt modules that a new file imports.
-    mypy = ["mypy", "--strict", "--follow-imports=silent", "--no-error-summary", "--cache-dir=target/mypy"]
+    # The extension builder imports modules from image/.
+    mypy = ["env", "MYPYPATH=image", "mypy", "--strict", "--follow-imports=silent", "--no-error-summary"]
+    mypy += ["--cache-dir=target/mypy"]
     results += [succeeds(*mypy, "--", path) for path in files if not is_python_test(path)]
     return all(results)
 

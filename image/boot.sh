@@ -5,11 +5,12 @@
 # STATE=file keeps the disk for another boot, KVM=1 uses the processor.
 set -euo pipefail
 . "$(dirname "$(readlink -f "$0")")/lib.sh"
-[ -n "${QEMU:-}" ] || need_qemu
 deadline=300
 [ "${1:-}" = -d ] && { deadline=$2; shift 2; }
 image=$(readlink -f "${1:?image directory}")
 shift
+use_architecture_of "$image"
+[ -n "${QEMU:-}" ] || need_qemu
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 state=${STATE:-$work/disk.qcow2}
@@ -22,9 +23,15 @@ if [ -n "${UNIT:-}" ]; then
 fi
 # Under emulation the model matters: AVX is slow to emulate, these extensions are quick and save whole loops.
 fast=qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,+bmi1,+bmi2,+movbe,+abm,+rdrand,+rdseed
+machine=q35,sata=off,smbus=off,i8042=off,vmport=off
+if [ "${arch[name]}" = arm64 ]; then
+    fast=cortex-a72 machine=virt,gic-version=max
+    # The kernel finds SMBIOS only through UEFI.
+    extra+=(-bios /usr/share/qemu-efi-aarch64/QEMU_EFI.fd)
+fi
 if [ -n "${KVM:-}" ]; then accel=(-accel kvm -cpu "${CPU:-host}"); else accel=(-accel "tcg,thread=multi" -cpu "${CPU:-$fast}"); fi
-timeout --foreground "$deadline" "${QEMU:-qemu-system-x86_64}" -nodefaults -no-user-config -machine "${MACHINE:-q35,sata=off,smbus=off,i8042=off,vmport=off}" "${accel[@]}" \
+timeout --foreground "$deadline" "${QEMU:-qemu-system-${arch[uname]}}" -nodefaults -no-user-config -machine "${MACHINE:-$machine}" "${accel[@]}" \
     -smp 2 -m 4096 -display none -serial stdio -no-reboot -uuid 11111111-2222-4333-8444-555555555555 \
     -kernel "$image/${KERNEL:-vmlinuz}" -initrd "$image/initrd" -append "$(cat "$image/cmdline") ${APPEND:-}" \
     -drive "if=virtio,format=qcow2,file=$state,cache=unsafe" -device virtio-rng-pci \
-    -netdev user,id=n,restrict=on -device virtio-net-pci,netdev=n "${extra[@]}" "$@" </dev/null
+    -netdev user,id=n,restrict=on -device virtio-net-pci,netdev=n,romfile= "${extra[@]}" "$@" </dev/null

@@ -6,6 +6,7 @@
 # MACHINED_BINARY names the agent's binary, with machined-offsite beside it; without it the image is made without an agent.
 # MACHINED_VERSION is the system's version: three numbers, greater than those of the last release. Without it: 0.0.0.
 # OLDER_KUBERNETES and OLDER_ETCD add older minors (older.sh). ETCD_MINOR=3.6 has that one in place of the newest.
+# ARCH=arm64 or ARCH=x86-64 selects the CPU architecture (architecture.sh). MACHINED_BINARY must be built for that architecture.
 # DEBIAN_TODAY=1 makes the base anew, of the packages that Debian has today.
 # EXTENSION_LEVEL overrides the image's extension level. Tests use it to simulate a release with another base.
 set -euo pipefail
@@ -13,12 +14,13 @@ here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
 same_bytes
 dist=$here/../agent/machined/dist
-images=$cache_root/image
-bases=$cache_root/image-base
+images=$cache_root/image$arch_suffix
+bases=$cache_root/image-base$arch_suffix
 mkdir -p "$images" "$bases"
 
 need_packages binutils debian-archive-keyring ca-certificates erofs-utils cryptsetup-bin fdisk kmod cpio zstd \
-    busybox-static dmsetup gcc libc6-dev linux-libc-dev dosfstools mtools python3-pefile
+    busybox-static dosfstools mtools python3-pefile
+need_compiler
 command -v mkosi >/dev/null || install_recent mkosi
 
 # digest PATH...: one line for names and contents, and for what is a program. Other modes are those of somebody's umask.
@@ -27,37 +29,47 @@ digest() {
 }
 
 # boot_parts BASE SOURCES: what a disk is made bootable with leaves the tree: systemd's boot loader and stub, what joins them with a
-# kernel, and the processors' microcode.
+# kernel, the processors' microcode, and the initrd's shell.
 boot_parts() {
     local base=$1 lib=$1/root/usr/lib
-    mkdir -p "$base/boot/ucode/kernel/x86/microcode"
-    mv "$lib/systemd/boot/efi/linuxx64.efi.stub" "$base/boot/"
+    mkdir "$base/boot"
+    mv "$lib/systemd/boot/efi/$kernel_stub" "$base/boot/"
     # The one part that no update replaces. Debian 13's leaves a machine in the firmware's shell when an image is refused; later ones
     # restart, and count that.
     mkdir "$base/forky"
     apt_source deb forky main >"$base/forky/debian.sources"
-    debian_file "$base/forky" systemd-boot-efi usr/lib/systemd/boot/efi/systemd-bootx64.efi "$base/boot/loader.deb" \
-        >"$base/boot/systemd-bootx64.efi"
+    debian_file "$base/forky" systemd-boot-efi "usr/lib/systemd/boot/efi/systemd-boot${arch[efi]}.efi" "$base/boot/loader.deb" \
+        >"$base/boot/loader.efi"
     rm -r "$base/forky"
     rm -r "$lib/systemd/boot"
+    [ -z "${arch[microcode_packages]}" ] || pack_microcode "$base"
+    debian_file "$2" systemd-ukify usr/bin/ukify >"$base/boot/ukify"
+    debian_file "$2" busybox-static usr/bin/busybox "$base/boot/busybox.deb" >"$base/boot/busybox"
+}
+
+# pack_microcode BASE: moves the microcode of Intel's and AMD's processors into the archive that the kernel reads at boot.
+pack_microcode() {
+    local base=$1 lib=$1/root/usr/lib
+    mkdir -p "$base/boot/ucode/kernel/x86/microcode"
     cat "$lib"/firmware/intel-ucode/* >"$base/boot/ucode/kernel/x86/microcode/GenuineIntel.bin"
     cat "$lib"/firmware/amd-ucode/*.bin >"$base/boot/ucode/kernel/x86/microcode/AuthenticAMD.bin"
     find "$base/boot/ucode" -exec touch -d @0 {} +
     (cd "$base/boot/ucode" && find kernel | LC_ALL=C sort | cpio --quiet --reproducible -R 0:0 -H newc -o) >"$base/boot/microcode"
     rm -r "$lib"/firmware/{intel,amd}-ucode "$base/boot/ucode"
-    debian_file "$2" systemd-ukify usr/bin/ukify >"$base/boot/ukify"
 }
 
 # save_kit BASE SOURCES: saves the parts of the extension kit that depend on the base. Debian's mirror drops a kernel's packages soon
 # after the next kernel appears, so they cannot be downloaded when an extension is built.
 save_kit() {
-    local kit=$1/kit release version work
+    local kit=$1/kit release common version work
     release=$(basename "$1"/root/usr/lib/modules/*)
     version=$(dpkg-query --admindir="$1/dpkg" -W -f '${Version}' "linux-image-$release")
+    common=${release%-"${arch[debian]}"}
     mkdir "$kit"
+    echo "${arch[name]}" >"$kit/architecture"
     work=$(mktemp -d)
     (cd "$kit" && apt_apart "$2" "$work" download \
-        {linux-{image,headers}-"$release",linux-headers-"${release%-amd64}"-common,linux-kbuild-"${release%-amd64}"}="$version")
+        {linux-{image,headers}-"$release",linux-headers-"$common"-common,linux-kbuild-"$common"}="$version")
     rm -rf "$work"
     cp "$1/dpkg/status" "$kit/"
     (cd "$1/root" && find usr -type f -print0 | sort -z | xargs -0 sha256sum) >"$kit/digests"
@@ -69,11 +81,13 @@ build_base() { # build_base KEY
     work=$(mktemp -d "$bases/.base.XXXXXX")
     # shellcheck disable=SC2064
     trap "rm -rf '$work'" EXIT
-    log "building the Debian base tree; this takes about a minute"
+    log "building the Debian base tree; this takes $(is_cross_build && echo "several minutes under emulation" || echo "about a minute")"
     sources=$work/pkgmngr/etc/apt/sources.list.d/mkosi.sources
     mkdir -p "$(dirname "$sources")" "$work/workspace" "$work/out" "$bases/.packages"
     image_sources >"$sources"
-    mkosi --directory "$here" --package-manager-tree "$work/pkgmngr" --cache-dir "$bases/.packages" \
+    with_emulation mkosi --architecture "${arch[name]}" --environment "TRIPLET=${arch[triplet]}" \
+        --package "${arch[kernel_package]}${arch[microcode_packages]:+,}${arch[microcode_packages]// /,}" \
+        --directory "$here" --package-manager-tree "$work/pkgmngr" --cache-dir "$bases/.packages" \
         --workspace-dir "$work/workspace" --output-dir "$work/out" --force build >"$work/log" 2>&1 </dev/null ||
         { tail -n 40 "$work/log" >&2; die "cannot build the Debian base tree: mkosi failed"; }
     mkdir -p "$work/base/root"
@@ -198,8 +212,9 @@ assemble() {
     mkdir -p "$etc"/{cni/net.d,containerd,haproxy,keepalived,kubernetes,systemd/network,modules-load.d,sysctl.d}
     ln -s usr/share/factory/etc "$root/etc"
     systemd-sysusers --root="$root" 2>/dev/null
-    ldconfig -r "$root"
+    run_program "$root/usr/sbin/ldconfig" -r "$root"
     rm -f "$root/etc" "$etc"/*-
+    check_binaries "$root" "the image"
 }
 
 # manifest ROOT: what the image is made of.
@@ -216,8 +231,12 @@ manifest() {
     }
 }
 
+# Building the components takes long, so an agent for the wrong architecture is refused first.
+if [ -n "${MACHINED_BINARY:-}" ] && [ "$(od -An -t u2 -j 18 -N 2 "$MACHINED_BINARY" | tr -d ' ')" != "${arch[elf_machine]}" ]; then
+    die "MACHINED_BINARY=$MACHINED_BINARY is not a program for ${arch[name]}: build the agent with the same ARCH as the image"
+fi
 kubernetes=$(KEEP_GO_CACHE=1 "$here/kubernetes.sh") # the others go on with it
-kubernetes_version=$("$kubernetes/kubelet" --version | cut -d' ' -f2)
+kubernetes_version=$(cat "$kubernetes/VERSION" 2>/dev/null || "$kubernetes/kubelet" --version | cut -d' ' -f2)
 older=$("$here/older.sh")
 { read -r etcd; read -r containerd; read -r runc; read -r coredns; read -r cni; } \
     < <("$here/components.sh" "etcd${ETCD_MINOR:+-$ETCD_MINOR}" containerd runc coredns cni)
@@ -225,7 +244,9 @@ older=$("$here/older.sh")
 for all in "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")"; do
     tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "invalid version list $all: each older minor version must be lower than the image's default version, and they must be listed newest first"
 done
-base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts image_sources save_kit) | short_hash)
+base_key=$( (digest mkosi.conf mkosi.finalize modules{,-"${arch[name]}"}.list modules.sh devices{,-"${arch[name]}"}.tsv
+    echo "${arch[name]} ${arch[kernel_package]} ${arch[microcode_packages]}"
+    declare -f boot_parts pack_microcode image_sources save_kit) | short_hash)
 base=$bases/$base_key
 exec 9>"$images/.lock"
 flock 9 # two callers would only do the same work twice
@@ -240,9 +261,9 @@ serial=$(keys_serial "$release_keys")
 level=${EXTENSION_LEVEL:-$( (echo "$base_key"; cat "$base/root/usr/share/machined/packages") | short_hash)}
 [[ $level =~ ^[0-9a-f]{16}$ ]] || die "invalid EXTENSION_LEVEL=$level: use 16 hexadecimal digits"
 # The image has its key in it, so this names no folder of the machine that builds.
-key=$( (echo "$base_key $version $floor $serial $level"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest build.sh disk.sh bios tree embedded initrd older
+key=$( (echo "$base_key $version $floor $serial $level"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest architectures.tsv build.sh disk.sh bios tree embedded initrd older
     awk -F/ '{ print $NF }' <<<"$older"
-    cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
+    cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base"/boot/{loader.efi,busybox}
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"
     if [ -n "${MACHINED_BINARY:-}" ]; then cat "$MACHINED_BINARY" "$(dirname "$MACHINED_BINARY")/machined-offsite" | sha256sum; digest ../agent/machined/dist; fi) | short_hash)
 out=$images/$key
@@ -261,7 +282,7 @@ if [ ! -d "$out" ]; then
     cp -al "$base/kit" "$work/out/"
     echo "$level" >"$work/out/kit/level"
     (cd "$work/root" && find usr -printf '%y\t%p\t%l\n' | sort) >"$work/out/kit/files"
-    ln -s "../../image-base/$base_key" "$work/out/base"
+    ln -s "../../${bases##*/}/$base_key" "$work/out/base"
     mv -T "$work/out" "$out"
     keep_newest 5 "$images"
 fi

@@ -1,15 +1,15 @@
 #!/bin/bash
 # components.sh NAME...: builds programs from upstream's Go modules and prints the folder of each: kubernetes etcd etcd-3.6 containerd
 # runc coredns cni conformance. What is built and in which version stands in components/NAME/go.mod; KUBERNETES_MINOR=1.36 takes 1.36.mod
-# beside it. Results live outside the tree, under a key made of everything that went in; only what is missing is built.
+# beside it. ARCH selects the CPU architecture. Results live outside the tree, under a key made of everything that went in; only what is missing is built.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
-store=$cache_root/components
+store=$cache_root/components$arch_suffix
 mkdir -p "$store"
 tools=$("$here/../.ci/tool" go)
 PATH=$tools/bin:$PATH # a Go that is too old may be on it
-export GOFLAGS=-modcacherw CGO_ENABLED=0 GOWORK=off GOOS=linux GOARCH=amd64
+export GOFLAGS=-modcacherw CGO_ENABLED=0 GOWORK=off GOOS=linux GOARCH=${arch[go]}
 # Tests and releases use the same Go version, whichever one the host has: its standard library is part of every component.
 GOTOOLCHAIN=$(cat "$here/components/go-version")
 export GOTOOLCHAIN
@@ -29,7 +29,8 @@ of() {
         [ -e "$here/components/kubernetes/$modfile" ] || die "unsupported KUBERNETES_MINOR=$KUBERNETES_MINOR: choose one of $(minors)"
         module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace
         links=(kubelet kube-apiserver kube-controller-manager kube-scheduler kube-proxy)
-        what=(. k8s.io/kubernetes/cmd/kubectl k8s.io/kubernetes/cmd/kubeadm)
+        # kubectl and kubeadm are not in the image. They run on the build host only.
+        is_cross_build || what+=(k8s.io/kubernetes/cmd/kubectl k8s.io/kubernetes/cmd/kubeadm)
         ;;
     etcd) module=go.etcd.io/etcd/server/v3 links=(etcdctl etcdutl) ;;
     etcd-3.6) module=go.etcd.io/etcd/server/v3 links=(etcdutl) ;;
@@ -37,7 +38,14 @@ of() {
     coredns) module=github.com/coredns/coredns ;;
     runc)
         # runc enters namespaces from C code. It is linked dynamically, so it gets the image's fixes for glibc and libseccomp.
-        need_packages gcc libc6-dev libseccomp-dev pkgconf
+        need_compiler
+        need_packages pkgconf
+        if is_cross_build; then
+            sysroot=$(debian_unpacked libseccomp-dev)
+            export CC=${arch[triplet]}-gcc PKG_CONFIG_SYSROOT_DIR=$sysroot PKG_CONFIG_LIBDIR=$sysroot/usr/lib/${arch[triplet]}/pkgconfig
+        else
+            need_packages libseccomp-dev
+        fi
         module=github.com/opencontainers/runc what=(tool) tags=seccomp,urfave_cli_no_docs CGO_ENABLED=1
         ;;
     cni)
@@ -47,6 +55,8 @@ of() {
     conformance) module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace what=(tool) suite=k8s.io/kubernetes/test/e2e ;;
     *) die "unknown component $1: choose one of kubernetes, etcd, etcd-3.6, containerd, runc, coredns, cni, conformance" ;;
     esac
+    # The suite runs on the build host. Only its pods' programs are needed for another architecture.
+    ! is_cross_build || suite=''
     version=$(version_in "$here/components/$1/$modfile" "$module")
     case $1 in
     kubernetes | conformance)
@@ -64,6 +74,15 @@ version_in() { sed -nE "s#^(require)?[[:space:]]+$2 (v[^ ]+).*#\2#p" "$1" | head
 minor_of() { version_in "$here/components/kubernetes/$1" k8s.io/kubernetes | sed -E 's/^v([0-9]+\.[0-9]+).*/\1/'; }
 minors() { (cd "$here/components/kubernetes" && for file in *.mod; do minor_of "$file"; done | sort -rV | paste -sd' '); }
 
+c_toolchain() {
+    if is_cross_build; then
+        dpkg-query -W "gcc-${arch[triplet]//_/-}" "libc6-dev-${arch[debian]}-cross"
+        cat "$PKG_CONFIG_LIBDIR/libseccomp.pc"
+    else
+        dpkg-query -W gcc libc6-dev libseccomp-dev
+    fi
+}
+
 key_of() { # key_of NAME, after of: everything that goes in, the compiler too
     local folder=$here/components/$1
     {
@@ -71,7 +90,9 @@ key_of() { # key_of NAME, after of: everything that goes in, the compiler too
         (cd "$folder" && go version)
         cat "$folder/$modfile" "$folder/${modfile%.mod}.sum"
         cat "$folder"/*.{go,sh} 2>/dev/null || true
-        [ "$CGO_ENABLED" = 0 ] || dpkg-query -W gcc libc6-dev libseccomp-dev
+        # `go version` names the host's architecture.
+        ! is_cross_build || echo "for $GOARCH"
+        [ "$CGO_ENABLED" = 0 ] || c_toolchain
     } | short_hash
 }
 

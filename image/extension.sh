@@ -12,6 +12,13 @@ same_bytes
 recipe=$1
 [ -e "$recipe" ] || [ ! -d "$here/extensions/$recipe" ] || recipe=$here/extensions/$recipe
 
+# The kit decides the architecture. Kits from before arm64 support name none.
+if [ -d "$2" ]; then architecture=(cat "$2/architecture"); else architecture=(tar -xOf "$2" ./architecture); fi
+use_architecture "$("${architecture[@]}" 2>/dev/null || echo x86-64)"
+need_compiler
+export CC=${arch[triplet]}-gcc GOARCH=${arch[go]}
+unset ARCH # Makefiles use this name with other values
+
 need_packages binutils cryptsetup-bin debian-archive-keyring erofs-utils kmod openssl patch python3 xz-utils
 command -v mkosi >/dev/null || install_recent mkosi
 PATH=$("$here/../.ci/tool" go)/bin:$PATH:/usr/sbin
@@ -27,5 +34,5 @@ if [ -n "${SECUREBOOT_KEY:-}" ]; then
 fi
 
 sources=$(image_sources | sed 's/^Components:.*/& contrib non-free/')
-PYTHONPATH=$here/dist/sbom exec python3 -B "$here/extension-builder" "$recipe" "$2" "$3" \
-    --cache "$cache_root/extensions" --apt-sources "$sources" "${signing[@]}"
+PYTHONPATH=$here:$here/dist/sbom exec python3 -B "$here/extension-builder" "$recipe" "$2" "$3" \
+    --cache "$cache_root/extensions$arch_suffix" --apt-sources "$sources" "${signing[@]}"

@@ -11,6 +11,9 @@ cache_root=${XDG_CACHE_HOME:-$HOME/.cache}/machined
 log() { printf '%s: %s\n' "$(basename "$0" .sh)" "$*" >&2; }
 die() { log "$*"; exit 1; }
 
+# shellcheck source=image/architecture.sh
+. "$(dirname "${BASH_SOURCE[0]}")/architecture.sh"
+
 # same_bytes: what is made from here on says nothing of when, where and by whom.
 same_bytes() {
     umask 022
@@ -52,20 +55,21 @@ install_recent() {
 
 # need_qemu: installs QEMU, and the UEFI firmware and software TPM for machines that boot from their own disk.
 need_qemu() {
-    need_packages ovmf swtpm swtpm-tools
-    if ! command -v qemu-system-x86_64 >/dev/null || ! command -v qemu-img >/dev/null; then
-        install_recent qemu-system-x86 qemu-utils
+    need_packages "${arch[firmware_package]}" swtpm swtpm-tools
+    if ! command -v "qemu-system-${arch[uname]}" >/dev/null || ! command -v qemu-img >/dev/null; then
+        install_recent "${arch[qemu_package]}" qemu-utils
     fi
 }
 
 # kernel_image IMAGE OUT INITRD [MORE]: one file that firmware starts, of an image's kernel and an initrd, for its /usr. With a screen,
 # where there is one.
 kernel_image() {
-    local image=$1 out=$2 initrd=$3
+    local image=$1 out=$2 initrd=$3 microcode=()
     shift 3
-    quietly /usr/bin/python3 "$image/boot/ukify" build --stub "$image/boot/linuxx64.efi.stub" --uname "$(cat "$image/boot/uname")" \
+    [ -z "${arch[microcode_packages]}" ] || microcode=(--microcode "$image/boot/microcode")
+    quietly /usr/bin/python3 "$image/boot/ukify" build --stub "$image/boot/$kernel_stub" --uname "$(cat "$image/boot/uname")" \
         --os-release "@$image/boot/os-release" --cmdline "console=tty0 $(cat "$image/cmdline")" --linux "$image/vmlinuz" \
-        --initrd "$initrd" --microcode "$image/boot/microcode" "$@" --output "$out"
+        --initrd "$initrd" "${microcode[@]}" "$@" --output "$out"
 }
 
 # signing: the words for ukify where the build has a key that the machines' firmware knows, one a line.
@@ -78,7 +82,7 @@ signing() {
 # usr_of IMAGE FILE: an image's /usr, as its disk has it (disk.sh).
 usr_of() {
     local start size
-    read -r start size < <(sfdisk --dump "$1/disk.raw" | sed -nE '/type=8484680C/{s/.*start= *([0-9]+), size= *([0-9]+).*/\1 \2/p;q}')
+    read -r start size < <(sfdisk --dump "$1/disk.raw" | sed -nE '/name="usr-[0-9]/{s/.*start= *([0-9]+), size= *([0-9]+).*/\1 \2/p;q}')
     dd if="$1/disk.raw" of="$2" bs=1M skip=$((start / 2048)) count=$((size / 2048)) conv=sparse status=none
 }
 
@@ -129,10 +133,11 @@ image_sources() {
     apt_source deb trixie-security "$components" "${security:-$(debian_mirror | sed 's|/*$|-security|')}"
 }
 
-# apt_apart SOURCES WORK ARGUMENT...: apt-get with other sources than this machine's own, as if nothing were installed.
+# apt_apart SOURCES WORK ARGUMENT...: apt-get with other sources than this machine's own, as if nothing were installed. The packages are
+# those of the build's architecture.
 apt_apart() {
     local apart=(-o "Dir::Etc::SourceParts=$1" -o Dir::Etc::SourceList=/dev/null -o "Dir::State::Lists=$2/lists"
-        -o Dir::State::Status=/dev/null -o "Dir::Cache=$2")
+        -o Dir::State::Status=/dev/null -o "Dir::Cache=$2" -o "APT::Architecture=${arch[debian]}" -o "APT::Architectures=${arch[debian]}")
     mkdir -p "$2"/{lists,archives}/partial
     quietly apt-get "${apart[@]}" update && quietly apt-get "${apart[@]}" "${@:3}"
 }
@@ -149,7 +154,7 @@ debian_file() {
 
 # debian_unpacked PACKAGE...: prints a folder with the files of these packages of Debian 13 and of all they depend on. None is set up.
 debian_unpacked() {
-    local store=$cache_root/unpacked place work package lock
+    local store=$cache_root/unpacked$arch_suffix place work package lock
     place=$store/$(echo "$*" | short_hash)
     mkdir -p "$store"
     exec {lock}>"$store/.lock"
@@ -190,11 +195,11 @@ keys_serial() {
 # short_hash: sixteen hex digits for what is on stdin.
 short_hash() { sha256sum | cut -c1-16; }
 
-# images_in_use: prints the current image, and the image of each local cluster, including the demos. A local cluster's disks hold
+# images_in_use: prints the current image of each architecture, and the image of each local cluster, including the demos. A local cluster's disks hold
 # only their differences from its image, so the cluster cannot start without the image.
 images_in_use() {
     local record
-    readlink -f "$cache_root/current-image" || true
+    readlink -f "$cache_root"/current-image* || true
     for record in "${XDG_STATE_HOME:-$HOME/.local/state}"/{,machined-demo*/}machinectl/clusters/*/cluster.json; do
         jq -r '.boots.image // empty' "$record" 2>/dev/null || true
     done

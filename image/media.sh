@@ -9,6 +9,7 @@ here=$(dirname "$(readlink -f "$0")")
 same_bytes
 image=$(readlink -f "$1")
 [ ! -d "$image/media" ] || { echo "$image/media"; exit; }
+use_architecture_of "$image"
 need_packages binutils python3-pefile dosfstools mtools xorriso cpio fdisk
 
 rm -rf "$image"/.media.*
@@ -42,20 +43,24 @@ export MTOOLS_SKIP_CHECK=1
 mkfs.vfat --invariant -F 32 -s 4 -n MACHINED "$work/esp" >/dev/null
 mmd -i "$work/esp" ::EFI ::EFI/BOOT ::loader ::loader/credentials
 mcopy -i "$work/esp" "$work/machined.cred" ::loader/credentials/
-mcopy -i "$work/esp" "$out/medium.efi" ::EFI/BOOT/BOOTX64.EFI
+mcopy -i "$work/esp" "$out/medium.efi" "::EFI/BOOT/$boot_loader_file"
 mkdir "$work/iso"
 printf 'Boot a UEFI machine from this installer image, then run machinectl install.\n' >"$work/iso/README.TXT"
-# A legacy BIOS runs BIOS.BIN from a CD, and the first sector from a USB stick. Both print that UEFI is required.
-truncate -s 2048 "$work/iso/BIOS.BIN"
-"$here/bios/write.sh" "$work/iso/BIOS.BIN"
-touch -d @0 "$work/iso"{,/README.TXT,/BIOS.BIN}
+bios_entry=()
+if [ -n "${arch[legacy_bios]}" ]; then
+    # A legacy BIOS runs BIOS.BIN from a CD, and the first sector from a USB stick. Both print that UEFI is required.
+    truncate -s 2048 "$work/iso/BIOS.BIN"
+    "$here/bios/write.sh" "$work/iso/BIOS.BIN"
+    bios_entry=(-b BIOS.BIN -no-emul-boot -boot-load-size 4 -eltorito-alt-boot)
+fi
+touch -d @0 "$work/iso"{,/*}
 # A CD's boot entry cannot state a size of 32 MiB or more, so UEFI firmware reads the EFI system partition up to the end of the ISO
 # volume. -partition_offset makes the volume include that partition.
 quietly xorriso -as mkisofs -V MACHINED -o "$out/medium.iso" -append_partition 2 C12A7328-F81F-11D2-BA4B-00A0C93EC93B "$work/esp" \
-    -appended_part_as_gpt -partition_offset 16 -b BIOS.BIN -no-emul-boot -boot-load-size 4 \
-    -eltorito-alt-boot -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"
+    -appended_part_as_gpt -partition_offset 16 "${bios_entry[@]}" \
+    -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"
 [ "$(isosize "$out/medium.iso")" -gt "$(stat -c %s "$work/esp")" ] ||
     die "medium.iso would not boot from a CD: its ISO volume does not include the EFI system partition"
-"$here/bios/write.sh" "$out/medium.iso"
+[ -z "${arch[legacy_bios]}" ] || "$here/bios/write.sh" "$out/medium.iso"
 mv -T "$out" "$image/media"
 echo "$image/media"

@@ -5,6 +5,7 @@ set -euo pipefail
 shopt -s globstar nullglob
 PATH=$PATH:/usr/sbin:/sbin
 here=$(dirname "$(readlink -f "$0")")
+. "$here/lib.sh"
 root=$(readlink -f "$1")
 cd "$root"/usr/lib/modules/*/
 version=${PWD##*/}
@@ -30,7 +31,7 @@ while read -r line; do
         printf '%s\n' "${paths[@]}" | grep -vxFf - "$kept" >"$kept.less"
         mv "$kept.less" "$kept"
     fi
-done <"$here/modules.list"
+done < <(cat "$here/modules.list" "$here/modules-${arch[name]}.list")
 
 # "a.ko: b.ko c.ko" names all that a needs, however far.
 awk -F'[: ]+' 'NR == FNR { want[$1]; next } $1 in want { for (i = 1; i <= NF; i++) if ($i != "") print $i }' \
@@ -90,4 +91,4 @@ while IFS=$'\t' read -r ids class driver what; do
             { echo "modules.list: the initrd has no $driver for $what ($ids)" >&2; exit 1; }
         ;;
     esac
-done <"$here/devices.tsv"
+done < <(cat "$here/devices.tsv" "$here/devices-${arch[name]}.tsv")

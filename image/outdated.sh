@@ -6,12 +6,14 @@ here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
 status=${1:?usage: outdated.sh IMAGE}/base/dpkg/status
 [ -f "$status" ] || die "$1 is not the folder of a built image: it has no base/dpkg/status. Run: just image"
+use_architecture_of "$1"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/sources" "$work/lists/partial"
 image_sources >"$work/sources/image.sources"
 apt=(apt-get -o "Dir::Etc::SourceParts=$work/sources" -o Dir::Etc::SourceList=/dev/null -o "Dir::State::Lists=$work/lists"
-    -o "Dir::State::Status=$(readlink -f "$status")" -o "Dir::Cache=$work")
+    -o "Dir::State::Status=$(readlink -f "$status")" -o "Dir::Cache=$work"
+    -o "APT::Architecture=${arch[debian]}" -o "APT::Architectures=${arch[debian]}")
 # By default apt only warns about an archive that it cannot reach, and the image would look up to date.
 quietly "${apt[@]}" update --error-on=any || die "cannot read Debian's package lists"
 

@@ -5,9 +5,10 @@
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
-kubernetes=$("$here/kubernetes.sh")
-older=$("$here/older.sh")
-mapfile -t others < <("$here/components.sh" etcd containerd coredns)
+# These programs run on the build host, whichever architecture the image has.
+kubernetes=$(ARCH=${host_arch[name]} "$here/kubernetes.sh")
+older=$(ARCH=${host_arch[name]} "$here/older.sh")
+mapfile -t others < <(ARCH=${host_arch[name]} "$here/components.sh" etcd containerd coredns)
 [ ${#others[@]} = 3 ] || die "cannot collect the binaries: components.sh did not build all components"
 store=$cache_root/programs
 folder=$store/$(echo "$kubernetes ${others[*]}$older" | short_hash)

@@ -45,10 +45,10 @@ file=EFI/machined/$version.efi
     described usr-verity "$(partition usr-verity-)"
     described kernel.efi "$(jq -n --arg file "$file" '{$file}')"
 } | jq -s --arg version "$version" --arg floor "$floor" --arg from "$from" --arg image "$file" \
-    --arg extensionLevel "$(cat "$image/kit/level")" \
+    --arg architecture "${arch[name]}" --arg extensionLevel "$(cat "$image/kit/level")" \
     --arg kubernetes "$(sed -n 's/^kubernetes //p' "$image/manifest")" --arg etcd "$(sed -n 's/^etcd //p' "$image/manifest")" \
     --argjson olderKubernetes "$(older kubernetes)" --argjson olderEtcd "$(older etcd)" --arg arguments "console=tty0 $(cat "$image/cmdline")" \
-    '{format: 1, product: "machined", architecture: "x86-64", $version, $floor, $from, $kubernetes, $etcd, $olderKubernetes, $olderEtcd,
+    '{format: 1, product: "machined", $architecture, $version, $floor, $from, $kubernetes, $etcd, $olderKubernetes, $olderEtcd,
         diskLayers: ["luks2", "luks2-tang", "raid1"], $extensionLevel, parts: ., start: {$image, $arguments}}' \
     >"$work/manifest.json"
 openssl pkeyutl -sign -rawin -inkey "$keys/release.key" -in "$work/manifest.json" -out "$work/manifest.sig"

@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 
 IMAGE = Path(__file__).resolve().parents[2] / "image"
-sys.path[:0] = [str(IMAGE / "extension-builder"), str(IMAGE / "dist/sbom")]
+sys.path[:0] = [str(IMAGE), str(IMAGE / "extension-builder"), str(IMAGE / "dist/sbom")]
 dkms, kit, modules, packages, recipe, tools, tree = map(
     importlib.import_module, ["dkms", "kit", "modules", "packages", "recipe", "tools", "tree"]
 )
@@ -64,6 +64,13 @@ class ExtensionBuilder(unittest.TestCase):
         dkms.apply_patches([patch], self.folder)
         self.assertEqual(source.read_text(), "new\n")
         self.assert_refused("fix.patch does not apply", dkms.apply_patches, [patch], self.folder)
+
+    def test_program_for_another_architecture_than_the_kits_is_refused(self):
+        (self.folder / "architecture").write_text("arm64\n")
+        for name, machine in (("right", b"\xb7\0"), ("wrong", b"\x3e\0")):
+            self.tree.check_architecture()
+            self.tree.prepare(f"usr/bin/{name}").write_bytes(b"\x7fELF\x02\x01".ljust(18, b"\0") + machine)
+        self.assert_refused("not built for arm64.*:\n  /usr/bin/wrong$", self.tree.check_architecture)
 
     def test_failed_compilation_reports_the_errors_instead_of_the_last_lines(self):
         error = "nv-pci.c:237:9: error: too few arguments"

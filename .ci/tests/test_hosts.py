@@ -10,6 +10,7 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FILES = ".ci/just .ci/preflight .ci/container image/host.sh image/lib.sh .devcontainer/Containerfile Cargo.toml"
+FILES += " image/architecture.sh image/architectures.tsv"
 PROGRAMS = "awk basename bash cat cut dirname env grep mkdir mktemp realpath rm sed sha256sum sort tail timeout"
 RUST_VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["rust-version"]
 UBUNTU = 'ID=ubuntu\nID_LIKE=debian\nVERSION_ID="24.04"\nPRETTY_NAME="Ubuntu 24.04"'
@@ -115,13 +116,13 @@ class HostDetection(MockedHost):
 class Preflight(MockedHost):
     def test_one_message_lists_everything_and_no_recipe_runs(self) -> None:
         self.write("etc/os-release", UBUNTU)
-        self.mock("uname", '[ "$1" = -s ] && echo Linux || echo aarch64')
+        self.mock("uname", '[ "$1" = -s ] && echo Linux || echo riscv64')
         self.mock("id", "echo 1000")
         self.mock("cargo", "echo cargo 1.85.0")
         self.set_disk(3)
         self.set_memory(3900, 3000)
         message = self.shell("MACHINED_CONTAINER=none .ci/just demo", 1)
-        for part in ["cannot run demo", "aarch64", "Ubuntu 24.04", "Root:", "1.85.0", "3900 MiB", "3 GB are free"]:
+        for part in ["cannot run demo", "riscv64", "Ubuntu 24.04", "Root:", "1.85.0", "3900 MiB", "3 GB are free"]:
             self.assertEqual(message.count(part), 1, message)
         self.assertFalse(self.calls("just"))
         self.shell("MACHINED_CONTAINER=none MACHINED_PREFLIGHT=skip .ci/just demo")

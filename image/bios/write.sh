@@ -4,6 +4,6 @@ set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-as --32 --fatal-warnings -o "$work/notice.o" "$here/notice.s"
-objcopy -O binary -j .text "$work/notice.o" "$work/notice"
+x86_64-linux-gnu-as --32 --fatal-warnings -o "$work/notice.o" "$here/notice.s"
+x86_64-linux-gnu-objcopy -O binary -j .text "$work/notice.o" "$work/notice"
 dd if="$work/notice" of="$1" conv=notrunc status=none

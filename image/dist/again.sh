@@ -8,6 +8,8 @@ here=$(dirname "$(readlink -f "$0")")
 first=$(readlink -f "$1")
 commit=$(sed -n 's/^commit //p' "$first/BUILDINFO")
 [[ $commit =~ ^[0-9a-f]{40}$ ]] || die "$1 was built from uncommitted changes ($commit): commit them and build again"
+architecture=$(sed -n 's/^architecture \([^,]*\),.*/\1/p' "$first/BUILDINFO")
+export ARCH=${architecture:-x86-64}
 keys=$("$here/../release-keys.sh")
 keys=$(readlink -f "$keys")
 for file in root.pem keys.pem; do

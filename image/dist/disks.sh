@@ -1,6 +1,6 @@
 #!/bin/bash
 # disks.sh IMAGE FOLDER NAME: converts an image's disk for servers, hypervisors and clouds: NAME.raw.zst, .qcow2, .vhdx, .vmdk, .ova,
-# .vhd.zst and NAME-gcp.tar.gz.
+# .vhd.zst and NAME-gcp.tar.gz. Only x86-64 has the .ova.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/../lib.sh"
@@ -43,6 +43,9 @@ mv "$work/disk" "$work/disk.raw"
 tar -C "$work" --format=oldgnu --sparse --hole-detection=raw --owner=0 --group=0 --numeric-owner --mode=644 --mtime=@0 -cf - disk.raw |
     gzip -n >"$out/$name-gcp.tar.gz"
 
+# The appliance describes an x86-64 machine.
+use_architecture_of "$image"
+[ "${arch[name]}" = x86-64 ] || exit 0
 ln "$out/$name.vmdk" "$work/"
 cd "$work"
 sed "s/@NAME@/$name/g; s/@BYTES@/$(stat -c %s "$name.vmdk")/; s/@GIB@/$gib/" "$here/machined.ovf" >"$name.ovf"

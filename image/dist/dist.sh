@@ -15,6 +15,8 @@ name=machined-$version
 rust=$(of_workspace rust-version).0
 [ "$(rustc -V | cut -d' ' -f2)" = "$rust" ] ||
     die "releases must be built with Rust $rust: run rustup toolchain install $rust, and set RUSTUP_TOOLCHAIN=$rust"
+[ -d "$(rustc --print target-libdir --target "${arch[rust]}")" ] ||
+    die "releases must be built with the standard library of Rust $rust: run rustup target add ${arch[rust]}"
 GOTOOLCHAIN=$(cat image/components/go-version)
 export GOTOOLCHAIN
 PATH=$("$here/../../.ci/tool" go)/bin:$PATH
@@ -40,7 +42,8 @@ mkdir "$out"
 trap 'rm -rf "$out"' EXIT
 
 "$here/binaries.sh"
-export MACHINED_BINARY=$PWD/target/release/machined MACHINED_VERSION=$version
+programs=$PWD/$cargo_output/release
+export MACHINED_BINARY=$programs/machined MACHINED_VERSION=$version
 # Clusters of the minor before take the release with the minor that they run, and are raised afterwards.
 export OLDER_KUBERNETES=${OLDER_KUBERNETES-1.36}
 # A cluster that is taken over from kubeadm keeps its etcd version until the takeover has finished.
@@ -51,18 +54,17 @@ cp "$(image/media.sh "$image")"/medium.{iso,efi} "$out/"
 "$here/disks.sh" "$image" "$out" "$name"
 "$here/archive.sh" "$image" "$out/$name-image.tar.gz"
 tar -C "$image/kit" --sort=name --format=ustar --owner=0 --group=0 --mode=u=rwX,go=rX --mtime=@0 -cf "$out/$name-kit.tar" .
-# zfs and nvidia are left out, because their licenses do not clearly allow distributing the binaries.
-for extension in amd-gpu gvisor intel-gpu lvm multipath virtual-gpu; do
+for extension in ${arch[extensions]}; do
     EXTENSION_KEY='' image/extension.sh "$extension" "$out/$name-kit.tar" "$out" >/dev/null
     for suffix in extension cdx.json; do mv "$out/$extension.$suffix" "$out/$name-$extension.$suffix"; done
 done
-agent/machinectl/dist/package.sh target/release/machinectl "$out" >/dev/null
+agent/machinectl/dist/package.sh "$programs/machinectl" "$out" >/dev/null
 log "building the Terraform provider"
-agent/terraform-provider/package.sh target/release/machinectl "$out/mirror" >/dev/null
+agent/terraform-provider/package.sh "$programs/machinectl" "$out/mirror" "linux_${arch[go]}" >/dev/null
 mv "$out"/mirror/*/*/*/terraform-provider-machined_* "$out/"
 rm -r "$out/mirror"
 log "generating the SBOM"
-python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
+ARCH=${arch[name]} PYTHONPATH=$here/.. python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
 cp "$here/VULNERABILITIES.md" "$out/"
 
 # section HEADING: what CHANGELOG.md has below it. Its links lead into the repository, which is not beside it here.
@@ -76,6 +78,8 @@ printf '# machined %s\n%s\n' "$version" "${notes:-$(section Unreleased)}" >"$out
     echo "commit $("$here/commit.sh")"
     echo "root-key sha256:$(openssl pkey -pubin -in "$keys/root.pem" -outform DER | sha256sum | cut -d' ' -f1)${throwaway:+ (throwaway key)}"
     echo "keys-serial $(keys_serial "$keys")"
+    echo "architecture ${arch[name]}, built on ${host_arch[name]}"
+    "${arch[triplet]}-gcc" --version | sed -n 1p
     rustc -V
     go version
     dpkg-query -W -f '${Package} ${Version}\n' binutils cpio cryptsetup-bin dosfstools dpkg erofs-utils fdisk gcc gzip kmod libc-bin libc6-dev \

@@ -58,6 +58,7 @@ def build(recipe: Recipe, arguments: argparse.Namespace, work: Path) -> Path:
     tree.add_folder(recipe.folder / "files")
     out_of_tree = assemble.add_modules(recipe, tree, apt, cache)
     modules.add_firmware(tree, [packages[name] for name in recipe.firmware])
+    tree.check_architecture()
     tree.add_needed_files(list(packages.values()))
     assemble.check_activation(recipe, tree)
     module_signer = sign_out_of_tree_modules(out_of_tree, arguments)

@@ -2,6 +2,7 @@
 
 import lzma
 import os
+import platform
 import re
 import subprocess
 import time
@@ -20,6 +21,9 @@ def build_modules(
     package: Package, patches: list[Path], build_packages: list[str], kit: Kit, apt: Apt, cache: Path
 ) -> list[Path]:
     """Returns the unsigned modules. They are compiled once for each kernel, package version and set of patches."""
+    if platform.machine() != kit.architecture["uname"]:
+        name = kit.architecture["name"]
+        raise BuildError(f"dkms: cannot cross-compile kernel modules; build this extension on an {name} host")
     headers = kit.packages("linux-headers") + kit.packages("linux-kbuild")
 
     def build(output: Path) -> None:

@@ -2,8 +2,10 @@
 
 import re
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
+from architectures import facts_of
 from tools import BuildError, cached, run, sha256
 
 
@@ -18,6 +20,12 @@ class Kit:
     links: dict[str, str]
     # The SHA-256 of each file that comes from Debian.
     digests: dict[str, str]
+
+    @cached_property
+    def architecture(self) -> dict[str, str]:
+        """The facts of the image's CPU architecture. Kits from before arm64 support name none."""
+        file = self.folder / "architecture"
+        return facts_of(file.read_text().strip() if file.exists() else "x86-64")
 
     def packages(self, prefix: str) -> list[Path]:
         return sorted(self.folder.glob(f"{prefix}*.deb"))

@@ -55,6 +55,8 @@ class Apt:
             "Dir::State::Status": kit.folder / "status",
             "Dir::State::extended_states": work / "extended-states",
             "Dir::Cache": cache / "apt",
+            "APT::Architecture": kit.architecture["debian"],
+            "APT::Architectures": kit.architecture["debian"],
             "APT::Install-Recommends": "false",
             "APT::Sandbox::User": "root",
         }

@@ -41,7 +41,7 @@ def create_manifest(recipe: Recipe, tree: Tree, image: dict[str, Any], module_si
     manifest = {
         "format": 1,
         "product": "machined-extension",
-        "architecture": "x86-64",
+        "architecture": tree.kit.architecture["name"],
         "name": recipe.name,
         "version": recipe.version,
         "level": tree.kit.level,

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from foreign_binaries import foreign_binaries
 from kit import Kit
 from packages import Package, merged_path
 from tools import BuildError, files_below, run, sha256
 
 FACTORY_ETC = "usr/share/factory/etc"
-LIBRARY_FOLDERS = ["usr/lib/x86_64-linux-gnu", "usr/lib"]
 MAX_LINK_DEPTH = 40
 
 # Files that are never taken from a package. Only the manifest starts units, and a machine has no logins.
@@ -98,6 +98,13 @@ class Tree:
     def exists(self, path: str) -> bool:
         return self.resolve(path)[1]
 
+    def check_architecture(self) -> None:
+        """Fails if a program or library is built for another CPU architecture than the image."""
+        name, machine = self.kit.architecture["name"], int(self.kit.architecture["elf_machine"])
+        if foreign := foreign_binaries(self.root, machine):
+            hint = f"these files are not built for {name}; a recipe's script must compile with $CC or $GOARCH:"
+            raise BuildError("\n  ".join([hint, *(f"/{path}" for path in foreign)]))
+
     def add_needed_files(self, pool: list[Package]) -> None:
         """Takes the libraries and link targets that are missing from `pool`, and fails if anything stays missing."""
         available = {path: package for package in pool for path in package.files}
@@ -138,6 +145,6 @@ class Tree:
             return []
         dynamic = run("readelf", "--dynamic", "--wide", file)
         search = ":".join(re.findall(r"\(R(?:UN)?PATH\).*\[(.*)\]", dynamic)).replace("$ORIGIN", os.path.dirname(path))
-        folders = [*filter(None, search.split(":")), *LIBRARY_FOLDERS]
+        folders = [*filter(None, search.split(":")), f"usr/lib/{self.kit.architecture['triplet']}", "usr/lib"]
         libraries = re.findall(r"\(NEEDED\).*\[(.*)\]", dynamic)
         return [(f"the library {name}", [f"{folder}/{name}" for folder in folders]) for name in libraries]

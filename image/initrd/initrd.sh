@@ -3,26 +3,42 @@
 # libraries, the modules that may lead to /usr with their firmware, and init. The same bytes every time.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
+. "$here/../lib.sh"
 root=$1 out=$(readlink -f "$2")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 # What a disk may hang on (modules.list), and what init names itself.
 mapfile -t modules < <(sed 's|.*/||; s|\.ko$||' "${root%/*}/initrd.modules")
-modules+=(sha256_ssse3 crc32c_intel crc32c_generic dm_verity erofs efivarfs loop)
+read -ra checksums <<<"${arch[checksum_modules]}"
+modules+=("${checksums[@]}" dm_verity erofs efivarfs loop)
 # What restarts a machine that hangs, with what some of them are found by. Nothing asks for them but init, by name.
-watchdogs=(i2c_i801 lpc_ich wdat_wdt iTCO_wdt sp5100_tco hpwdt i6300esb softdog)
+read -ra watchdogs <<<"${arch[watchdog_modules]}"
 modules+=("${watchdogs[@]}")
 
 kernel=$(basename "$root"/usr/lib/modules/*)
 mkdir -p "$work/bin"
-install -m 755 "$here/init" "$work/init"
-install -m 755 /bin/busybox "$work/bin/busybox"
+sed "s/@CHECKSUM_MODULES@/${checksums[*]}/; s/@WATCHDOG_MODULES@/${watchdogs[*]}/" "$here/init" >"$work/init"
+chmod 755 "$work/init"
+install -m 755 "${root%/*}/boot/busybox" "$work/bin/busybox"
 ln -s busybox "$work/bin/sh"
 mkdir "$work/sbin"
 ln -s ../bin/busybox "$work/sbin/modprobe" # the kernel's own way to ask
-install -m 755 /sbin/dmsetup "$work/bin/dmsetup"
-ldd /sbin/dmsetup | grep -o '/[^ ]*' | while read -r library; do install -D -m 755 "$library" "$work$library"; done
+
+# add_libraries FILE: copies the libraries that FILE needs, and those that they need.
+add_libraries() {
+    local name path
+    for name in $(readelf -dW "$1" | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p'); do
+        path=lib/${arch[triplet]}/$name
+        [ "$name" != "${arch[dynamic_loader]}" ] && [ ! -e "$work/$path" ] || continue
+        install -D -m 755 "$root/usr/$path" "$work/$path"
+        add_libraries "$work/$path"
+    done
+}
+install -m 755 "$root/usr/sbin/dmsetup" "$work/bin/dmsetup"
+add_libraries "$work/bin/dmsetup"
+interpreter=$(readelf -lW "$work/bin/dmsetup" | sed -n 's/.*interpreter: \(.*\)\]/\1/p')
+install -D -m 755 "$root/usr/lib/${arch[triplet]}/${arch[dynamic_loader]}" "$work$interpreter"
 for module in "${modules[@]}"; do
     /sbin/modprobe --dirname "$root" --set-version "$kernel" --show-depends "$module"
 done | sed -n 's/^insmod \([^ ]*\).*/\1/p' | sort -u | while read -r path; do
@@ -40,6 +56,7 @@ cp "$root/usr/lib/modules/$kernel"/modules.{order,builtin,builtin.modinfo} "$wor
 mkdir -p "$work/etc/modprobe.d"
 printf 'blacklist %s\n' "${watchdogs[@]}" >"$work/etc/modprobe.d/watchdogs.conf"
 (cd "$work/lib/modules/$kernel" && rm -f modules.{order,builtin*,devname,softdep,symbols*} modules.*.bin)
+check_binaries "$work" "the initrd"
 find "$work" -exec touch -h -d @0 {} +
 cd "$work"
 find . | LC_ALL=C sort | cpio --quiet --reproducible -R 0:0 -H newc -o | zstd -q -15 >"$out"

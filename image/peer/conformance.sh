@@ -44,7 +44,7 @@ while IFS= read -rd '' variable; do [[ $variable =~ ^[A-Za-z_][A-Za-z0-9_]*= ]] 
 exec -a "$0" /bin/busybox "$@"
 END
 chmod 755 "$root/usr/bin/sh"
-for program in $(run_static "$from/usr/bin/busybox" --list); do [ -e "$root/usr/bin/$program" ] || ln -s busybox "$root/usr/bin/$program"; done
+for program in $(run_program "$from/usr/bin/busybox" --list); do [ -e "$root/usr/bin/$program" ] || ln -s busybox "$root/usr/bin/$program"; done
 mkdir -p "$root"/{home,root,run,var/log}
 ln -s ../run "$root/var/run"
 chmod 1777 "$root/tmp"

@@ -35,7 +35,7 @@ def write_licenses(path, components):
 
 
 def provider_modules(folder, version, work, cache):
-    with zipfile.ZipFile(folder / f"terraform-provider-machined_{version}_linux_amd64.zip") as archive:
+    with zipfile.ZipFile(next(folder.glob(f"terraform-provider-machined_{version}_linux_*.zip"))) as archive:
         program = Path(archive.extract(f"terraform-provider-machined_v{version}", work))
     program.chmod(0o755)
     return golang.modules([program], cache)

@@ -1,6 +1,5 @@
 """What an image is made of, found by looking at each file of its disk and its initrd."""
 
-import platform
 import re
 import sys
 from pathlib import Path
@@ -12,7 +11,7 @@ from component import run
 
 IMAGE = Path(__file__).resolve().parents[2]
 # What a kernel image has in it besides the initrd.
-BOOT = ("/boot/vmlinuz-", "/usr/lib/systemd/boot/efi/linuxx64.efi.stub", "/usr/lib/firmware/intel-ucode/", "/usr/lib/firmware/amd-ucode/")
+BOOT = ("/boot/vmlinuz-", "/usr/lib/systemd/boot/efi/linux", "/usr/lib/firmware/intel-ucode/", "/usr/lib/firmware/amd-ucode/")
 
 
 def files(root):
@@ -51,19 +50,16 @@ def of_image(image, work, cache):
         else:
             strangers.append(path)
 
-    # Drivers and firmware are copies of those in /usr. Its programs are the building machine's.
-    host_release = "debian-" + platform.freedesktop_os_release()["VERSION_ID"]
-    host, of_host = debian.Installed("/var/lib/dpkg", "/usr/share/doc", host_release), set()
+    # The initrd's files are copies of those in /usr, except for busybox.
     for path, file in files(initrd):
         if is_code(file) and path != "/init" and not re.match("/lib/(modules|firmware)/", path):
-            owner = host.owner(str(Path("/sbin/dmsetup" if path == "/bin/dmsetup" else path).resolve()), file)
-            if owner:
-                of_host.add(owner)
-            else:
+            original = image / "base" / {"/bin/busybox": "boot/busybox", "/bin/dmsetup": "root/usr/sbin/dmsetup"}.get(path, f"root/usr{path}")
+            if not original.is_file() or original.read_bytes() != file.read_bytes():
                 strangers.append(f"{path} of the initrd")
     if strangers:
         sys.exit("sbom: cannot determine which package or component provides these binaries:\n  " + "\n  ".join(strangers))
 
     loader = debian.of_file(image / "base/boot/loader.deb", work / "loader", "debian-14")
-    of_debian = [*map(base.component, packages), *map(host.component, of_host), loader]
+    busybox = debian.of_file(image / "base/boot/busybox.deb", work / "busybox", "debian-13")
+    of_debian = [*map(base.component, packages), busybox, loader]
     return of_debian + golang.modules(go, cache) + crates.linked_into(rust)

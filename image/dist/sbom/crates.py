@@ -1,12 +1,14 @@
 """Rust's crates, as cargo resolves them for a release (binaries.sh)."""
 
 import json
+import os
 from pathlib import Path
 
+from architectures import facts_of
 from component import Component, license_files, run
 
 PROGRAMS = ("machined", "machined-offsite", "machinectl")
-TARGET = "x86_64-unknown-linux-gnu"
+TARGET = facts_of(os.environ["ARCH"])["rust"]
 
 
 def linked_into(programs):

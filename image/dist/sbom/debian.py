@@ -56,7 +56,7 @@ class Installed:
         for control in map(message_from_string, Path(database, "status").read_text().strip().split("\n\n")):
             name = control["Package"]
             stem = next((stem for stem in (name, f"{name}:{control['Architecture']}") if (info / f"{stem}.list").exists()), None)
-            if stem is None or control["Architecture"] not in ("amd64", "all"):
+            if stem is None:
                 continue
             self.controls[name] = control
             self.owners.update((merged(path), name) for path in (info / f"{stem}.list").read_text().splitlines())

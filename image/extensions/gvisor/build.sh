@@ -16,7 +16,7 @@ build runsc/cmd/sentry gvisor-bin/gvisor_sentry
 build shim containerd-shim-runsc-v1
 
 # These helpers are C programs that use no C library.
-compile() { gcc -O2 -s -static -nostdlib -ffreestanding -fno-stack-protector -o "$bin/gvisor-bin/$2" "$source/runsc/$1/$1.c"; }
+compile() { "$CC" -O2 -s -static -nostdlib -ffreestanding -fno-stack-protector -o "$bin/gvisor-bin/$2" "$source/runsc/$1/$1.c"; }
 compile prewarmer gvisor-sentry-prewarmer
 compile fdparking runsc-fd-parking
 compile procumounter gvisor-proc-umounter
