@@ -53,6 +53,7 @@ nav:
           - operations/download.md
           - operations/servers.md
           - operations/hypervisors.md
+          - operations/arm64.md
           - operations/media.md
           - operations/install.md
           - operations/unattended-config.md
