@@ -217,7 +217,7 @@ pub(super) fn plan(goal: &Goal, survey: &Survey) -> Plan {
     planner.plan_removals();
     let defers_configs = planner.plan_configs(has_rollout);
     planner.plan_extensions(defers_configs);
-    planner.plan_enrolments(defers_configs || planner.rollout_adds_arm64_support());
+    planner.plan_enrolments(defers_configs);
     planner.plan_takeover_verification();
     planner.check_contact();
     planner.plan_bootstrap();
@@ -408,7 +408,9 @@ impl<'a> Planner<'a> {
                 self.add(Phase::RemoveLostMachines, Action::RemoveEtcdMember, machine);
             }
             let phase = match machine.role {
-                _ if after_rollout => Phase::EnrolAfterRollout,
+                _ if after_rollout || self.waits_for_arm64_support(machine) => {
+                    Phase::EnrolAfterRollout
+                }
                 Role::Worker => Phase::EnrolWorkers,
                 Role::ControlPlane | Role::Etcd => Phase::EnrolControlPlanes,
             };

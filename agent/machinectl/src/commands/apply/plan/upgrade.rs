@@ -7,6 +7,7 @@ use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::formats::os_version::OsVersion;
 
 use super::{Action, BlockerKind, Phase, Planner, Step};
+use crate::commands::apply::observed::SurveyedMachine;
 
 /// The versions that a rollout changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,9 +82,23 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether new machines must wait for the rollout, because they may be arm64 and a control plane's
+    /// Whether a new machine must wait for the rollout, because it may be arm64 and a control plane's
     /// agent is too old for that.
-    pub(super) fn rollout_adds_arm64_support(&self) -> bool {
+    pub(super) fn waits_for_arm64_support(&self, machine: &SurveyedMachine) -> bool {
+        self.rollout_adds_arm64_support() && !self.is_needed_for_rollout(machine)
+    }
+
+    /// Whether no rollout can start before a machine is enrolled, because the machine replaces a
+    /// control plane or is the third etcd member.
+    fn is_needed_for_rollout(&self, machine: &SurveyedMachine) -> bool {
+        let (survey, name) = (self.survey, machine.name.as_str());
+        machine.role != Role::Worker
+            && (survey.member(name).is_some()
+                || survey.nodes.iter().flatten().any(|node| node.name == name)
+                || survey.members.iter().flatten().count() == 2)
+    }
+
+    fn rollout_adds_arm64_support(&self) -> bool {
         let (rollout, architectures) = (&self.plan.rollout, &self.goal.release_architectures);
         rollout
             .as_ref()

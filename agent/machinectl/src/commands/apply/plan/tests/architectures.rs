@@ -36,3 +36,24 @@ fn new_machines_wait_until_the_control_planes_support_arm64() {
     world.goal.release_architectures = Some([Architecture::X86_64].into());
     assert_eq!(world.steps(), "Enrol w2 | StartRollout all");
 }
+
+#[test]
+fn control_plane_without_which_no_rollout_can_start_does_not_wait_for_arm64_support() {
+    let enrolment_phase = |running: &str| {
+        let mut world = World::running(running);
+        world.goal = upgrade(&Architecture::ALL).goal;
+        world.configured("c1").architecture.is_x86_64_only = true;
+        if running.contains("c3") {
+            world.machine("c3").found = Found::AwaitingWithBundle;
+            world.goal.replace.insert("c3".to_owned());
+        } else {
+            world.add("c3");
+        }
+        let steps = world.plan().steps;
+        let enrol = steps.iter().find(|step| step.action == Action::Enrol);
+        enrol.unwrap().phase
+    };
+    assert_eq!(enrolment_phase("c1 c2 c3"), Phase::EnrolControlPlanes);
+    assert_eq!(enrolment_phase("c1 c2"), Phase::EnrolControlPlanes);
+    assert_eq!(enrolment_phase("c1 c2 c4"), Phase::EnrolAfterRollout);
+}
