@@ -139,16 +139,39 @@ impl ExtensionFiles {
 
     /// Opens `paths` and the files beside the releases, and keeps those that fit one of the releases.
     pub fn for_releases(paths: &[PathBuf], releases: &[ReleaseFile]) -> Result<Self, Failure> {
-        let (mut files, mut systems) = (Self::open(paths)?, Vec::new());
+        Self::open(paths)?.match_releases(releases)
+    }
+
+    /// Like [`Self::for_releases`], but a file for an architecture without a release is only a warning.
+    /// A cluster file also lists the extensions of machines that are up to date or not enrolled yet.
+    pub fn for_rollout(paths: &[PathBuf], releases: &[ReleaseFile]) -> Result<Self, Failure> {
+        let mut files = Self::open(paths)?;
+        files.0.retain(|_, file| {
+            let built_for = file.architecture;
+            let is_kept =
+                releases.is_empty() || releases.iter().any(|one| one.architecture == built_for);
+            if !is_kept && file.is_named() {
+                crate::tell!(
+                    "warning: the rollout leaves out {}, because the file is for {built_for} and the rollout has no release for {built_for}",
+                    file.path().display()
+                );
+            }
+            is_kept
+        });
+        files.match_releases(releases)
+    }
+
+    fn match_releases(mut self, releases: &[ReleaseFile]) -> Result<Self, Failure> {
+        let mut systems = Vec::new();
         for release in releases {
             let level = release.extension_level.as_str();
-            files.add_beside_release(release.directory(), |file| file.build.level == level)?;
+            self.add_beside_release(release.directory(), |file| file.build.level == level)?;
             systems.push((release.architecture, level));
         }
         if let Some(release) = releases.first() {
-            files.keep_levels(&systems, &format!("version {}", release.version))?;
+            self.keep_levels(&systems, &format!("version {}", release.version))?;
         }
-        Ok(files)
+        Ok(self)
     }
 
     /// Adds those files in a release's directory that `is_wanted` selects. The user has not asked for

@@ -7,6 +7,8 @@ use machine_config::Architecture::{self, Arm64, X86_64};
 
 use super::delivery::Needs;
 use super::*;
+use crate::commands::upgrade::file::ReleaseFile;
+use crate::commands::upgrade::file::tests::write_release_file_for;
 
 const OLD: &str = "0000000000000001";
 const NEW: &str = "0000000000000002";
@@ -181,4 +183,18 @@ fn file_for_another_architecture_is_refused_only_if_no_file_replaces_it() {
     assert_eq!(both.iter().count(), 2);
     both.keep_levels(&[(Arm64, NEW)], "version 2.0.0").unwrap();
     assert!(both.find("lvm", OLD).is_none() && both.find("lvm", NEW).is_some());
+}
+
+#[test]
+fn rollout_leaves_out_a_file_for_an_architecture_without_a_release_but_upgrade_refuses_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("gvisor");
+    let paths = [write_extension_for(Arm64, &path, "gvisor", NEW, "1")];
+    let release = write_release_file_for(directory.path(), ("x86-64", "1.2.0"), b"k", 1);
+    let releases = [ReleaseFile::open(&release, None).unwrap()];
+    let for_rollout =
+        |releases: &[ReleaseFile]| ExtensionFiles::for_rollout(&paths, releases).unwrap();
+    assert!(for_rollout(&releases).is_empty());
+    assert!(for_rollout(&[]).find("gvisor", NEW).is_some());
+    ExtensionFiles::for_releases(&paths, &releases).unwrap_err();
 }

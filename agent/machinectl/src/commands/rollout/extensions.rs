@@ -29,7 +29,7 @@ pub(super) async fn start_with_extensions(
         releases = &releases[..1];
     }
     let dry_run = request.release.as_ref().is_some_and(|head| head.dry_run);
-    let mut files = ExtensionFiles::for_releases(&args.paths, releases)?;
+    let mut files = ExtensionFiles::for_rollout(&args.paths, releases)?;
     if files.is_empty() {
         let orders = build_orders(&request, releases, [].into_iter(), dry_run);
         return send_start_request(link, orders, releases).await;
