@@ -34,24 +34,20 @@ const SUMMARIES: [(ConditionKind, &str); 4] = [
 /// Tracks for how long each node has had each kind of problem.
 #[derive(Default)]
 pub(super) struct PodNetworkMonitor {
-    first_seen: BTreeMap<(ConditionKind, String), Duration>,
+    /// The last recorded problems in their order, each with its node and the time of its start.
+    first_seen: Vec<(ConditionKind, String, Duration)>,
     conditions: Vec<Condition>,
 }
 
 impl PodNetworkMonitor {
     /// Replaces the known problems. `now` is the time on a monotonic clock.
     pub(super) fn record_problems(&mut self, problems: &[(&str, PeerProblem<'_>)], now: Duration) {
-        let previous = std::mem::take(&mut self.first_seen);
+        self.update_start_times(problems, now);
         self.conditions.clear();
         for (kind, summary) in SUMMARIES {
             let (mut named, mut unnamed) = (Vec::new(), 0_usize);
-            for (node, problem) in problems
-                .iter()
-                .filter(|(_, problem)| condition_kind(problem) == kind)
-            {
-                let key = (kind, (*node).to_owned());
-                let since = previous.get(&key).copied().unwrap_or(now);
-                self.first_seen.insert(key, since);
+            let all = problems.iter().zip(&self.first_seen);
+            for ((node, problem), &(_, _, since)) in all.filter(|(_, seen)| seen.0 == kind) {
                 if now.saturating_sub(since) < GRACE_PERIOD {
                     continue;
                 }
@@ -70,6 +66,24 @@ impl PodNetworkMonitor {
                     .push(Condition::new(kind, "pod network", message));
             }
         }
+    }
+
+    /// Makes `first_seen` list `problems`. Usually they are the same as in the last pass.
+    fn update_start_times(&mut self, problems: &[(&str, PeerProblem<'_>)], now: Duration) {
+        let current = problems
+            .iter()
+            .map(|(node, problem)| (condition_kind(problem), *node));
+        let previous = self
+            .first_seen
+            .iter()
+            .map(|(kind, node, since)| ((*kind, node.as_str()), *since));
+        if current.clone().eq(previous.clone().map(|(key, _)| key)) {
+            return;
+        }
+        let previous: BTreeMap<_, _> = previous.collect();
+        let start_of = |key| previous.get(&key).copied().unwrap_or(now);
+        let updated = current.map(|(kind, node)| (kind, node.to_owned(), start_of((kind, node))));
+        self.first_seen = updated.collect();
     }
 
     /// Returns the conditions for the last recorded problems. They stay while the Nodes cannot be listed.

@@ -88,6 +88,20 @@ pub(crate) fn published_key(node: &ObservedNode) -> PublishedTunnelKey {
     PublishedTunnelKey::from_annotation(annotation.map(String::as_str))
 }
 
+/// Whether an address is IPv6, and its bits. Such keys compare much faster than an `IpAddr`.
+type AddressKey = (bool, u128);
+
+/// Returns the first and the last address of a subnet that has no host bits set.
+fn address_range(subnet: IpNet) -> (AddressKey, AddressKey) {
+    let (is_ipv6, first) = match subnet.addr() {
+        IpAddr::V4(ip) => (false, u128::from(ip.to_bits())),
+        IpAddr::V6(ip) => (true, ip.to_bits()),
+    };
+    let host_bits = u32::from(subnet.max_prefix_len() - subnet.prefix_len());
+    let host_mask = u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
+    ((is_ipv6, first), (is_ipv6, first | host_mask))
+}
+
 /// Collects the paths node by node. In a conflict, the node that was added first wins.
 struct PathResolver<'a> {
     desired: &'a DesiredState,
@@ -99,7 +113,7 @@ struct PathResolver<'a> {
     /// The kernel's direct routes, sorted.
     current_routes: Vec<&'a PodRoute>,
     /// The last address and the node of each accepted subnet, by the subnet's first address.
-    subnet_owners: BTreeMap<IpAddr, (IpAddr, &'a str)>,
+    subnet_owners: BTreeMap<AddressKey, (AddressKey, &'a str)>,
     paths: PodNetworkPaths<'a>,
 }
 
@@ -142,7 +156,7 @@ impl<'a> PathResolver<'a> {
             {
                 continue;
             }
-            let (first, last) = (subnet.network(), subnet.broadcast());
+            let (first, last) = address_range(subnet);
             // Accepted subnets are disjoint, so it is enough to check the nearest.
             let nearest = self
                 .subnet_owners
@@ -267,4 +281,27 @@ fn tunnel_endpoint(desired: &DesiredState, peer: &ObservedPeerNode) -> Option<So
             .find(|ip| ip.is_ipv4() == own.is_ipv4() && is_usable(ip))
     })?;
     Some(SocketAddr::new(address, TUNNEL_PORT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_range_has_the_network_and_broadcast_addresses() {
+        let key = |ip: IpAddr| address_range(ip.into()).0;
+        for text in [
+            "10.244.1.0/24",
+            "10.0.0.1/32",
+            "0.0.0.0/0",
+            "fd00:1::/64",
+            "::1/128",
+            "::/0",
+        ] {
+            let subnet: IpNet = text.parse().unwrap();
+            let expected = (key(subnet.network()), key(subnet.broadcast()));
+            assert_eq!(address_range(subnet), expected, "{text}");
+        }
+        assert!(key("255.255.255.255".parse().unwrap()) < key("::".parse().unwrap()));
+    }
 }
