@@ -64,6 +64,7 @@ pub fn write_to_consoles(text: &str) {
     // The last active console is the device behind `/dev/console`, so open it by that name.
     names.pop();
     names.push("console");
+    names.append(&mut crate::host::console::fallback_terminals(&active));
     // Add carriage returns because the console may be in raw mode.
     let lines = text.replace('\n', "\r\n");
     let mut written = false;
