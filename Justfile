@@ -313,6 +313,26 @@ e2e-clouds $FILTER="":
     @[[ $FILTER == cloud_init* || $FILTER == daemon* ]] || just image qemu
     root=$(image/peer/cloud-init.sh); CLOUD_INIT_ROOT=$root just run-suite clouds "$FILTER"
 
+# the arm64 image: install, extensions, upgrade, rollback, a mirror, and a mixed cluster | root, QEMU, Linux 6.7 | 2 h
+[private]
+e2e-arm64 $FILTER="": test-images
+    ARCH=arm64 just media qemu
+    export ARCH=arm64; MACHINED_BINARY=$(just --evaluate bin)/machined; export MACHINED_BINARY; \
+        FAULTY=no-usr qemu-tests/releases.sh target/releases-arm64 0.0.1; \
+        qemu-tests/extensions.sh target/test-extensions-arm64 lvm multipath gvisor
+    image/extension.sh lvm "{{ current_image }}/kit" target/test-extensions/current >/dev/null
+    export ARM64_IMAGE="{{ current_image }}-arm64" ARM64_RELEASES="$PWD/target/releases-arm64" \
+        ARM64_EXTENSIONS="$PWD/target/test-extensions-arm64" MACHINED_EXTENSIONS="$PWD/target/test-extensions"; \
+        just run-suite arm64 "$FILTER"
+
+# the 30 conformance tests of booted-long, with an arm64 worker | root, QEMU, Linux 6.7 | 2 h
+[private]
+e2e-arm64-conformance: (conformance-suite-for "") image qemu
+    @.ci/tool docker-registry >/dev/null
+    ARCH=arm64 just image qemu
+    ARCH=arm64 image/components.sh conformance >/dev/null
+    ARM64_IMAGE="{{ current_image }}-arm64" just run-suite stories-long long_conformance
+
 # HTTP boot, install and upgrade with Secure Boot | QEMU | 25 min
 [private]
 e2e-secure-boot: binaries qemu nextest

@@ -172,6 +172,8 @@ pub(super) async fn start(
     let mut command = Command::new(&binary);
     // A socket path is limited to 107 bytes, so use paths relative to the cluster's directory.
     command.current_dir(&vm_files.folder);
+    // On macOS, the Objective-C runtime can abort QEMU after the fork of `-daemonize`.
+    command.env("OBJC_DISABLE_INITIALIZE_FORK_SAFETY", "YES");
     command.args(machine_arguments(vm_files, machine, options));
     command.args(boot_arguments(vm_files, options, || {
         emulator.find_firmware()
