@@ -52,7 +52,9 @@ class Architectures(unittest.TestCase):
             ("aarch64", "aarch64", "arm64 BOOTAA64.EFI image target"),
             ("aarch64", "x86_64", "x86-64 BOOTX64.EFI image-x86-64 target/cross/x86_64-unknown-linux-gnu"),
         ]:
-            found = self.shell('echo "${arch[name]} $boot_loader_file image$arch_suffix $cargo_output"', architecture, host)
+            found = self.shell(
+                'echo "${arch[name]} $boot_loader_file image$arch_suffix $cargo_output"', architecture, host
+            )
             self.assertEqual(found, expected)
 
     def test_unknown_architectures_are_refused(self):

@@ -64,7 +64,7 @@ pub fn write_to_consoles(text: &str) {
     // The last active console is the device behind `/dev/console`, so open it by that name.
     names.pop();
     names.push("console");
-    names.append(&mut crate::host::console::fallback_terminals(&active));
+    names.append(&mut fallback_terminals(&active));
     // Add carriage returns because the console may be in raw mode.
     let lines = text.replace('\n', "\r\n");
     let mut written = false;
@@ -101,5 +101,41 @@ pub fn maintenance_banner(addresses: &[IpAddr], command: &str, code: Option<&str
             "machined: maintenance, waiting for a config at {endpoints}\n\
              machined: enrolment uses the bundle that was supplied at boot"
         ),
+    }
+}
+
+/// Returns the terminals to use in addition to the kernel's active consoles.
+///
+/// The arm64 command line names no serial port. The kernel then uses the port in the ACPI table SPCR,
+/// but ignores the port in a device tree because of `console=tty0`. iPXE drops `console=tty0`.
+pub(crate) fn fallback_terminals(active: &str) -> Vec<&'static str> {
+    if !cfg!(target_arch = "aarch64") {
+        return Vec::new();
+    }
+    missing_terminals(active, |name| {
+        std::path::Path::new("/dev").join(name).exists()
+    })
+}
+
+/// Returns the screen if it is not active, and the first serial port if no port is active.
+fn missing_terminals(active: &str, exists: impl Fn(&str) -> bool) -> Vec<&'static str> {
+    let has_screen = active.split_whitespace().any(|name| name == "tty0");
+    let has_port = active.split_whitespace().any(|name| name != "tty0");
+    let screen = (!has_screen).then_some("tty0");
+    let mut ports = ["ttyAMA0", "ttyS0"].into_iter();
+    let port = ports.find(|name| !has_port && exists(name));
+    screen.into_iter().chain(port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn screen_and_serial_port_are_added_only_if_the_kernel_does_not_use_them() {
+        assert_eq!(missing_terminals("tty0\n", |_| true), ["ttyAMA0"]);
+        assert_eq!(missing_terminals("tty0", |name| name == "ttyS0"), ["ttyS0"]);
+        assert_eq!(missing_terminals("ttyAMA0", |_| true), ["tty0"]);
+        assert!(missing_terminals("ttyAMA1 tty0", |_| true).is_empty());
     }
 }
