@@ -15,8 +15,8 @@ os_release() {
     done
 }
 
-# Prints the host's distribution and version, such as debian-13. ID_LIKE is ignored: the build takes its mirror, its archive keys and
-# the initrd's binaries from the host, and derivatives such as Ubuntu have their own.
+# Prints the host's distribution and version, such as debian-13. ID_LIKE is ignored: the build takes its mirror and its archive keys
+# from the host, and derivatives such as Ubuntu have their own.
 host_release() { echo "$(os_release ID)-$(os_release VERSION_ID)"; }
 
 host_is_supported() { [[ $(host_release) == debian-1[23] ]]; }
