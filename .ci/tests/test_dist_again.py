@@ -28,7 +28,7 @@ class DistAgain(unittest.TestCase):
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.repository, self.release, self.cache = folder / "repository", folder / "release", folder / "cache"
         (self.repository / "image/dist").mkdir(parents=True)
-        for name in ["host.sh", "lib.sh", "release-keys.sh", "dist/again.sh"]:
+        for name in ["architecture.sh", "architectures.tsv", "host.sh", "lib.sh", "release-keys.sh", "dist/again.sh"]:
             shutil.copy(IMAGE / name, self.repository / "image" / name)
         dist = self.repository / "image/dist/dist.sh"
         dist.write_text(MOCK_DIST)
