@@ -18,7 +18,6 @@ fn archive(built: &Path, work: &Path) -> anyhow::Result<()> {
         "kube-scheduler",
         "kube-proxy",
         "kubectl",
-        "kubeadm",
     ] {
         // Hard links, so that the archive stores the file only once.
         let first = folder.join("kubelet");
@@ -27,6 +26,8 @@ fn archive(built: &Path, work: &Path) -> anyhow::Result<()> {
             _ => std::fs::hard_link(&first, folder.join(name))?,
         }
     }
+    // The build asks kubeadm for the version, and kubeadm is not part of the multi-call binary.
+    std::fs::copy(built.join("kubeadm"), folder.join("kubeadm"))?;
     let mut tar = Command::new("tar");
     let tar = tar.arg("-C").arg(work).args(["-I", "gzip -1", "-cf"]);
     let status = tar.arg(work.join("server.tar.gz")).arg("kubernetes");
@@ -75,6 +76,11 @@ fn image_build_accepts_a_kubernetes_archive_only_with_the_right_digest() -> anyh
         ensure!(
             unpacked_version.starts_with(b"Kubernetes v1.")
                 && unpacked_version == version(Path::new(&built))?
+        );
+        let recorded = std::fs::read_to_string(Path::new(folder.trim_end()).join("VERSION"))?;
+        ensure!(
+            format!("Kubernetes {recorded}").as_bytes() == unpacked_version,
+            "the recorded version is {recorded}"
         );
     }
     Ok(())
