@@ -46,7 +46,7 @@ of() {
         else
             need_packages libseccomp-dev
         fi
-        module=github.com/opencontainers/runc what=(tool) tags=seccomp,urfave_cli_no_docs CGO_ENABLED=1
+        module=github.com/opencontainers/runc what=(tool) tags=seccomp,urfave_cli_no_template,godbus_no_tcp CGO_ENABLED=1
         ;;
     cni)
         module=github.com/containernetworking/plugins
