@@ -25,6 +25,7 @@ mod objects;
 pub(crate) mod pod_verification;
 pub mod pods;
 mod resource;
+mod resumed_watch;
 pub(crate) mod retire;
 pub mod retired_keys;
 pub mod serving;
@@ -230,9 +231,13 @@ impl KubeApi {
         let nodes = client
             .get::<ObjectList<NodeObject>>(CACHED_NODES_PATH)
             .await?;
-        let events = client
-            .watch::<NodeObject>(NODES_PATH, nodes.resource_version())
-            .await?;
+        let start_watch = move |version: String| {
+            let client = client.clone();
+            async move { client.watch::<NodeObject>(NODES_PATH, &version).await }
+        };
+        let version = nodes.resource_version().to_owned();
+        let events =
+            resumed_watch::watch_and_resume(version, client::WATCH_DURATION, start_watch).await?;
         let nodes = nodes.items();
         // Other Nodes update their status every few minutes. Only this Node's readiness matters
         // here.

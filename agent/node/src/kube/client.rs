@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use serde::Deserialize;
@@ -17,12 +17,18 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connector::{ApiServerConnector, RequestSender};
 use super::error::KubeError;
+use super::objects::ObjectMeta;
+
+/// The media type with which the API server returns only an object's metadata.
+const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+
+const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// The timeout for a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the API server is asked to keep a watch open (`timeoutSeconds`).
-const WATCH_DURATION: Duration = Duration::from_secs(290);
+pub(super) const WATCH_DURATION: Duration = Duration::from_secs(290);
 
 /// How long after [`WATCH_DURATION`] the client waits for the API server to close the watch.
 const WATCH_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -123,10 +129,42 @@ impl KubeClient {
     pub async fn patch(&self, path: &str, patch: PatchType, body: &Value) -> Result<(), KubeError> {
         let kind = match patch {
             PatchType::Apply => "application/apply-patch+yaml",
-            PatchType::Merge => "application/merge-patch+json",
+            PatchType::Merge => MERGE_PATCH,
         };
         let pending = self.execute(Method::PATCH, path, Some((kind, body)));
         pending.await.map(drop)
+    }
+
+    /// Returns an object's `resourceVersion` without downloading the object.
+    pub async fn get_version(&self, path: &str) -> Result<String, KubeError> {
+        self.request_version(self.build_request(Method::GET, path, None)?)
+            .await
+    }
+
+    /// Sends a JSON merge patch, and returns the new `resourceVersion` without downloading the object.
+    pub async fn merge_and_get_version(
+        &self,
+        path: &str,
+        patch: &Value,
+    ) -> Result<String, KubeError> {
+        self.request_version(self.build_request(Method::PATCH, path, Some((MERGE_PATCH, patch)))?)
+            .await
+    }
+
+    async fn request_version(
+        &self,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<String, KubeError> {
+        #[derive(Deserialize)]
+        struct PartialObject {
+            metadata: ObjectMeta,
+        }
+        request
+            .headers_mut()
+            .insert(ACCEPT, HeaderValue::from_static(METADATA_ONLY));
+        let object: PartialObject = parse_body(&self.execute_request(request).await?)?;
+        let missing = || KubeError::Unreadable("the object has no resourceVersion".to_owned());
+        object.metadata.resource_version.ok_or_else(missing)
     }
 
     /// Sends a POST request to create an object.
@@ -194,7 +232,11 @@ impl KubeClient {
         path: &str,
         body: Option<(&str, &Value)>,
     ) -> Result<Bytes, KubeError> {
-        let request = self.build_request(method, path, body)?;
+        self.execute_request(self.build_request(method, path, body)?)
+            .await
+    }
+
+    async fn execute_request(&self, request: Request<Full<Bytes>>) -> Result<Bytes, KubeError> {
         let pending = async {
             let (sender, response) = self.send(request).await?;
             let code = response.status();
