@@ -87,6 +87,7 @@ pub use node_metadata::{
     NodeMetadata, NodePatch, REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION,
     desired_node_metadata,
 };
+pub(crate) use objects::admin_role_binding;
 pub use objects::{
     Adoption, AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,
     CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, EarlierConfig, InvalidTokenError,

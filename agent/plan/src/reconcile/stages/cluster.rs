@@ -1,6 +1,7 @@
 //! The `api` stage, which waits for the local API server, and the `cluster` stage, which applies
 //! the built-in Kubernetes objects.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use machine_config::Role;
@@ -12,7 +13,7 @@ use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::objects_digest;
 use crate::reconcile::verdict::Verdict;
-use crate::render::DNS_NOT_READY_TAINT;
+use crate::render::{DNS_NOT_READY_TAINT, admin_role_binding};
 
 /// How long after its registration a node waits for CoreDNS before it accepts workloads anyway.
 /// Workloads without DNS are better than no workloads.
@@ -27,8 +28,31 @@ pub(super) fn wait_for_local_api_server(ctx: &StageContext<'_>) -> Verdict {
         Probe::Absent => Verdict::waiting("the local API server is not listening yet"),
         Probe::Unreadable(why) => {
             Verdict::waiting(format!("the local API server is not ready: {why}"))
+                .followed_by(grant_admin_access_early(ctx))
         }
     }
+}
+
+/// Creates the admin's role binding in a new cluster before the API server is ready, so that the admin
+/// can already use `kubectl`. A registered Node shows that the API server accepts writes.
+fn grant_admin_access_early(ctx: &StageContext<'_>) -> Option<Action> {
+    let observed = ctx.observed;
+    observed.kube.node.seen()?;
+    // A failed attempt also leaves a note, so the attempt is not repeated before the `cluster` stage.
+    if !observed.orders.bootstrap_ordered || observed.kube.applied.is_some() {
+        return None;
+    }
+    // A user's manifest may replace the binding.
+    let binding = admin_role_binding(&ctx.desired.config);
+    let objects = vec![binding.filter(|binding| ctx.desired.objects.wanted.contains(binding))?];
+    Some(Action::ApplyObjects {
+        digest: objects_digest(&objects),
+        objects,
+        kept: BTreeMap::new(),
+        unwanted: Vec::new(),
+        left_out: Vec::new(),
+        create_only: true,
+    })
 }
 
 pub(super) fn plan_apply_cluster_objects(ctx: &StageContext<'_>) -> Verdict {

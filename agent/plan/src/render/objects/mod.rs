@@ -24,6 +24,7 @@ pub use cluster_owned::{
     user_editable_objects,
 };
 pub use dropped::{EarlierConfig, ObjectRemovedFromConfig, objects_removed_from_config};
+pub(crate) use rbac::admin_role_binding;
 pub use takeover::{
     Adoption, OldDnsDecision, decide_adoption, decide_old_dns, old_nodes_hint, takeover_marker,
 };

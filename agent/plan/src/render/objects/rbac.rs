@@ -9,19 +9,19 @@ use crate::render::gates;
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 const RBAC_V1: &str = "rbac.authorization.k8s.io/v1";
 
+/// Returns the binding that gives the admin's kubeconfig its rights, if this Kubernetes version needs one.
+pub(crate) fn admin_role_binding(config: &MachineConfig) -> Option<Value> {
+    let name = "kubeadm:cluster-admins";
+    gates::CLUSTER_ADMINS_GROUP
+        .applies_to(*config.effective_kubernetes_version())
+        .then(|| cluster_role_binding(name, "cluster-admin", &[group_subject(name)]))
+}
+
 /// Returns the roles and bindings that are not rendered together with a specific ConfigMap or
 /// add-on.
 pub(super) fn base_rbac_objects(config: &MachineConfig) -> Vec<Value> {
     let version = *config.effective_kubernetes_version();
-    let mut objects = Vec::new();
-    if gates::CLUSTER_ADMINS_GROUP.applies_to(version) {
-        let name = "kubeadm:cluster-admins";
-        objects.push(cluster_role_binding(
-            name,
-            "cluster-admin",
-            &[group_subject(name)],
-        ));
-    }
+    let mut objects = Vec::from_iter(admin_role_binding(config));
     // kubeadm creates this binding from 1.37, and in late patches of earlier versions. Without it,
     // every kubelet returns 403 to an API server whose client certificate has no group. It is
     // harmless on older versions.

@@ -1,4 +1,4 @@
-//! Tests the startup taint that keeps workloads off a node until CoreDNS responds.
+//! Tests the admin's early access, and the startup taint that keeps workloads off a node until CoreDNS responds.
 
 use super::super::plan_all_stages;
 use super::super::tests::{DOCUMENT, NOW, desired_of, fresh, settle};
@@ -74,4 +74,49 @@ fn no_dns_taint_if_node_is_unschedulable_dns_or_cni_is_off_or_image_registry_is_
             "{settings}"
         );
     }
+}
+
+#[test]
+fn admin_binding_is_created_once_before_a_new_api_server_is_ready() {
+    let desired = desired_of(DOCUMENT);
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
+    assert!(settle(&desired, &mut observed, 0).is_settled());
+    let verdict = |observed: &_, stage| {
+        plan_all_stages(&desired, observed, NOW)
+            .verdict(stage)
+            .cloned()
+            .unwrap()
+    };
+    let waiting = Verdict::waiting("the local API server is not ready: starting");
+    observed.kube.api_server = Probe::Unreadable("starting".to_owned());
+    observed.kube.applied = None;
+    assert_eq!(verdict(&observed, Stage::Api), waiting, "after a reboot");
+
+    observed.orders.bootstrap_ordered = true;
+    let Verdict::Act { actions } = verdict(&observed, Stage::Api) else {
+        panic!("expected an action");
+    };
+    let [
+        Action::ApplyObjects {
+            objects,
+            create_only: true,
+            digest,
+            ..
+        },
+    ] = &actions[..]
+    else {
+        panic!("{actions:?}");
+    };
+    let names: Vec<_> = objects.iter().map(|one| &one["metadata"]["name"]).collect();
+    assert_eq!(names, ["kubeadm:cluster-admins"]);
+    observed.kube.applied = Some(digest.clone());
+    assert_eq!(verdict(&observed, Stage::Api), waiting);
+
+    observed.kube.api_server = Probe::Seen(());
+    assert!(settle(&desired, &mut observed, 0).is_settled());
+    assert_eq!(
+        observed.kube.applied,
+        Some(super::objects_digest(&desired.objects.wanted))
+    );
 }
