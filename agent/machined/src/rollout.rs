@@ -6,6 +6,7 @@
 
 mod key_rotation;
 mod lead;
+mod machine_list;
 pub mod releases;
 pub mod requests;
 mod trust;
@@ -18,10 +19,10 @@ use anyhow::bail;
 use machine_node::extensions::ExtensionStore;
 use machine_node::kube::{KubeApi, KubeClient, KubeError};
 use machine_node::ledger::{ConfigEntry, Ledger};
-use machine_node::upgrade::rollout::record::{self, RecordError, StoredRollout};
+use machine_node::upgrade::rollout::record::{self, RecordCache, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{ReleaseCache, ReleaseCacheWriter, RolloutClient};
 use machine_plan::formats::api_states::RolloutPhase;
-use machine_plan::rollout::{LeaderLivenessTracker, Rollout};
+use machine_plan::rollout::{LeaderLivenessTracker, RecordLayout, Rollout};
 use tokio::task::JoinSet;
 
 use crate::status::StatusBoard;
@@ -36,6 +37,9 @@ const ACTIVE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const WAITING_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// How often to poll the rollout record while no rollout is open.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// A follower downloads the whole record after each change. For a paged record, the follower then pauses
+/// this long per machine, so that the follower's traffic per minute does not grow with the cluster.
+const FOLLOWER_PAUSE_PER_MACHINE: Duration = Duration::from_millis(50);
 
 /// Starts, controls and drives rollouts. Shared by the API handlers and the task that watches the
 /// rollout record.
@@ -58,6 +62,9 @@ pub struct RolloutController {
 /// restart.
 #[derive(Default)]
 struct RolloutTaskState {
+    record: RecordCache,
+    /// The shortest pause before the next poll.
+    min_pause: Duration,
     follower: LeaderLivenessTracker,
     verifier: RolloutRecordVerifier,
     term: Option<RolloutLeaderState>,
@@ -121,6 +128,7 @@ impl RolloutController {
                 Some(_) => WAITING_POLL_INTERVAL,
                 None => IDLE_POLL_INTERVAL,
             };
+            let pause = pause.max(std::mem::take(&mut state.min_pause));
             let _ = tokio::time::timeout(pause, self.wake.wait_for_wake()).await;
         }
     }
@@ -150,7 +158,7 @@ impl RolloutController {
         // Lock the cache before reading the record, because a new rollout stores its release before
         // it writes its record.
         let cache_guard = self.release_cache.try_lock();
-        let stored = record::read_rollout_record(&client).await?;
+        let stored = state.record.read(&client).await?;
         self.remove_forgotten_cas(entry, &client).await;
         let trusted = state
             .verifier
@@ -169,15 +177,11 @@ impl RolloutController {
             .filter(|rollout| !rollout.phase.has_ended() && rollout.installs_os_release());
         self.sync_release_cache(entry, state, needed, cache_guard);
 
-        let Some(StoredRollout {
-            mut rollout,
-            revision,
-            ..
-        }) = stored.filter(|stored| stored.rollout.needs_leader())
-        else {
+        let Some(stored) = stored.filter(|stored| stored.rollout.needs_leader()) else {
             state.term = None;
             return Ok(());
         };
+        let (rollout, revision) = (&stored.rollout, &stored.revision);
         // Any control plane may have to lead the rollout, so each needs its extensions.
         if rollout
             .extension_builds()
@@ -188,23 +192,24 @@ impl RolloutController {
         let term = state
             .term
             .take()
-            .filter(|term| term.is_for_rollout(&rollout));
+            .filter(|term| term.is_for_rollout(rollout));
         let written = if rollout.leader == name {
             let term = state
                 .term
-                .insert(term.unwrap_or_else(|| RolloutLeaderState::new(&rollout)));
+                .insert(term.unwrap_or_else(|| RolloutLeaderState::new(rollout)));
             term.run_pass(
                 self,
                 &client,
                 &RolloutClient::new(entry)?.with_new_keys(&self.ledger.key_rotation()),
-                &rollout,
-                &revision,
+                &stored,
+                &mut state.record,
                 state.fetch_error.as_deref(),
             )
             .await
-        } else if state.follower.should_take_over(&revision, now) {
+        } else if state.follower.should_take_over(revision, now) {
+            let mut rollout = rollout.clone();
             let old_leader = std::mem::replace(&mut rollout.leader, name.to_owned());
-            record::sign_and_write_record(&client, &rollout, Some(&revision))
+            record::sign_and_write_record(&client, &rollout, Some(revision))
                 .await
                 .inspect(|()| {
                     self.board.emit_event(
@@ -215,6 +220,10 @@ impl RolloutController {
                     self.wake.wake();
                 })
         } else {
+            if stored.layout == RecordLayout::Paged && state.follower.has_changed_at(now) {
+                state.min_pause =
+                    FOLLOWER_PAUSE_PER_MACHINE * u32::try_from(rollout.machines.len())?;
+            }
             Ok(())
         };
         match written {

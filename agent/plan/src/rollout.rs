@@ -21,6 +21,7 @@ mod record;
 mod rotation;
 mod start;
 mod step;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -45,4 +46,5 @@ pub use record::{
 pub use rotation::{RotationProgress, RotationReport, RotationStep, describe_unfinished_rotation};
 pub use start::{PreflightReply, RolloutRequest};
 pub use step::RolloutStep;
+pub use storage::{DecodedRecord, PAGED_ROLLOUT_RECORDS_FEATURE, RecordLayout, possible_page_keys};
 pub use trust::{AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, RecordTrust, RecordTrustCheck};

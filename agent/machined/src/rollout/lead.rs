@@ -10,7 +10,7 @@ use machine_config::Architecture;
 use machine_node::extensions::ExtensionStore;
 use machine_node::kube::KubeClient;
 use machine_node::time::now_ms;
-use machine_node::upgrade::rollout::record::{self, RecordError};
+use machine_node::upgrade::rollout::record::{RecordCache, RecordError, StoredRollout};
 use machine_node::upgrade::rollout::{CachedRelease, ReleaseCache, RolloutClient, cluster};
 use machine_plan::rollout::{
     MachineAndNodeList, MachineProgress, RequestOutcome, Rollout, RolloutEffect, RolloutExtensions,
@@ -20,8 +20,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::RolloutController;
+use super::machine_list::MachineListCache;
 
-/// How often the leader lists all of the cluster's nodes.
+/// How often the leader checks for machines that have joined, left or changed their address.
 const NODE_LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timeout for listing the nodes and for reading the gates. A pass must end well before another
@@ -51,6 +52,7 @@ pub(super) struct RolloutLeaderState {
     /// When the last pass ran that was written to the rollout record.
     last_pass: Option<Instant>,
     last_node_list: Option<Instant>,
+    machine_list: MachineListCache,
     preparing: BTreeMap<String, AbortOnDropHandle<RequestOutcome>>,
     /// The machines' responses that are not in the rollout record yet.
     outcomes: BTreeMap<String, RequestOutcome>,
@@ -65,6 +67,7 @@ impl RolloutLeaderState {
             passes: 0,
             last_pass: None,
             last_node_list: None,
+            machine_list: MachineListCache::default(),
             preparing: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             open_rotation_gate: None,
@@ -82,10 +85,11 @@ impl RolloutLeaderState {
         rollouts: &RolloutController,
         client: &KubeClient,
         machines: &RolloutClient,
-        before: &Rollout,
-        revision: &str,
+        stored: &StoredRollout,
+        record: &mut RecordCache,
         fetch_error: Option<&str>,
     ) -> Result<(), RecordError> {
+        let before = &stored.rollout;
         let ended: Vec<_> = self
             .preparing
             .extract_if(.., |_, task| task.is_finished())
@@ -110,7 +114,7 @@ impl RolloutLeaderState {
         let (listing, reports) = tokio::join!(
             timeout(
                 QUERY_TIMEOUT,
-                self.list_machines_if_due(client, machines, before)
+                self.list_machines_if_due(rollouts, client, machines, before)
             ),
             reports
         );
@@ -172,13 +176,19 @@ impl RolloutLeaderState {
             observed.gates = Some(gates);
             next = plan_rollout_pass(before, &observed);
         }
-        next.rollout.looked_ms = now_ms();
-        record::sign_and_write_record(client, &next.rollout, Some(revision)).await?;
-        (self.last_pass, self.passes) = (Some(now), self.passes + 1);
+        // Checking the gates may have taken so long that a heartbeat is due.
+        observed.elapsed = self.last_pass.map_or(Duration::ZERO, |at| at.elapsed());
+        let layout = next.record_layout(&observed);
+        if !stored.sealed || layout != stored.layout || !next.can_skip_write(before, &observed) {
+            next.rollout.looked_ms = now_ms();
+            record.sign_and_write(client, &next.rollout, layout).await?;
+            self.last_pass = Some(now);
+            self.outcomes.clear();
+            publish_changes(rollouts, before, &next.rollout);
+        }
+        self.passes += 1;
         self.last_node_list = observed.listing.map(|_| now).or(self.last_node_list);
-        self.outcomes.clear();
 
-        publish_changes(rollouts, before, &next.rollout);
         let files = |architecture| RolloutFiles {
             release: (releases.get(&architecture))
                 .map(|release| (rollouts.release_cache.clone(), release.clone())),
@@ -244,7 +254,8 @@ impl RolloutLeaderState {
     /// Lists the cluster's machines, at most once a minute. Returns `None` if the last list is
     /// recent or the request fails; the rollout then uses the machines it already knows.
     async fn list_machines_if_due(
-        &self,
+        &mut self,
+        rollouts: &RolloutController,
         client: &KubeClient,
         machines: &RolloutClient,
         before: &Rollout,
@@ -255,13 +266,10 @@ impl RolloutLeaderState {
         {
             return None;
         }
-        let listing = cluster::list_machines(
-            client,
-            machines
-                .list_dedicated_etcd_machines(&before.machines)
-                .await,
-        )
-        .await;
+        let etcd = machines
+            .list_dedicated_etcd_machines(&before.machines)
+            .await;
+        let listing = self.machine_list.list(client, &rollouts.board, etcd).await;
         listing
             .inspect_err(|why| tracing::warn!("cannot list the machines for the rollout: {why}"))
             .ok()

@@ -29,4 +29,9 @@ impl LeaderLivenessTracker {
         }
         now.saturating_sub(self.since) >= LEADER_LEASE
     }
+
+    /// Whether the poll at time `now` found a new revision.
+    pub fn has_changed_at(&self, now: Duration) -> bool {
+        self.since == now
+    }
 }

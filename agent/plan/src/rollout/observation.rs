@@ -106,6 +106,8 @@ pub struct MachineStatusReport {
     pub architecture: Architecture,
     /// Whether the machine's agent reports [`MIXED_ROLLOUTS_FEATURE`](super::MIXED_ROLLOUTS_FEATURE).
     pub supports_mixed_rollouts: bool,
+    /// Whether the machine's agent reports [`PAGED_ROLLOUT_RECORDS_FEATURE`](super::PAGED_ROLLOUT_RECORDS_FEATURE).
+    pub reads_paged_records: bool,
 }
 
 /// The state of a machine's most recent trial boot of a new OS version.

@@ -14,7 +14,8 @@ use crate::formats::os_version::OsVersion;
 
 /// The newest record format that this agent reads. A record gets a higher format if an older agent
 /// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades,
-/// format 3 key rotations, format 4 extensions, and format 5 files for arm64 machines.
+/// format 3 key rotations, format 4 extensions, and format 5 files for arm64 machines. The number 6
+/// is taken by the header of a [paged record](super::RecordLayout::Paged).
 const LATEST_FORMAT: u32 = 5;
 
 /// The maximum number of machines in a rollout. With [`MAX_NOTE_BYTES`] of text for each machine,
@@ -75,6 +76,9 @@ pub struct Rollout {
     /// and upgrades them earlier, which is also safe, so it needs no new format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) workers_reboot_once: bool,
+    /// Whether the leader may store this record in pages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) pages_allowed: bool,
     /// The release and the extension builds for each CPU architecture other than x86-64.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) other_architectures: BTreeMap<Architecture, ArchitectureFiles>,

@@ -183,8 +183,15 @@ impl Rollout {
         }
         refused.extend(previous.and_then(Self::reason_key_rotation_is_blocked));
         let steps = steps.into_iter().map(RolloutStep::KeyRotation).collect();
-        let mut rollout =
-            Self::from_request(request, steps, leader, previous, listing, &mut refused);
+        let mut rollout = Self::from_request(
+            request,
+            steps,
+            leader,
+            previous,
+            listing,
+            replies,
+            &mut refused,
+        );
         rollout.opened = 1;
         for name in &without {
             match rollout.machines.iter_mut().find(|entry| entry.name == *name) {

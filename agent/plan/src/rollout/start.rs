@@ -105,8 +105,15 @@ impl Rollout {
         let steps: Vec<_> = extension_step.into_iter().chain(minor_steps).collect();
         let offers = request.target_minors.cli_flags_for_newest_minors(&reported);
         let (except, retry) = (request.except.clone(), request.retry);
-        let mut rollout =
-            Self::from_request(request, steps, leader, previous, listing, &mut refused);
+        let mut rollout = Self::from_request(
+            request,
+            steps,
+            leader,
+            previous,
+            listing,
+            replies,
+            &mut refused,
+        );
         rollout.offers = offers;
         rollout.workers_reboot_once =
             rollout.installs_os_release() && rollout.kubelet_upgrade().is_some();
@@ -144,6 +151,7 @@ impl Rollout {
         leader: &str,
         previous: Option<&Self>,
         listing: &MachineAndNodeList,
+        replies: &BTreeMap<String, PreflightReply>,
         refused: &mut Vec<String>,
     ) -> Self {
         refused.extend(request.options.out_of_range_errors());
@@ -169,6 +177,7 @@ impl Rollout {
             offers: String::new(),
             extensions: request.extensions,
             workers_reboot_once: false,
+            pages_allowed: super::storage::allows_pages(listing, replies),
             other_architectures: request.other_architectures,
             version: request.version,
             digest: request.digest,

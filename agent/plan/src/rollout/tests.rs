@@ -5,6 +5,7 @@ mod extensions;
 mod machine;
 mod minors;
 mod rotation;
+mod storage;
 mod world;
 
 use super::*;

@@ -12,6 +12,7 @@ use machine_plan::operation::MachineOperationKind;
 use machine_plan::reconcile::until_boot::{BootFacts, ChangePendingReboot, changes_pending_reboot};
 use machine_plan::rollout::{
     AUTHENTICATED_ROLLOUT_RECORDS_FEATURE, EXTENDED_GATES_FEATURE, MIXED_ROLLOUTS_FEATURE,
+    PAGED_ROLLOUT_RECORDS_FEATURE,
 };
 use machined_proto::v1;
 use tonic::Status;
@@ -30,6 +31,7 @@ impl MachineHandler {
                 EXTENDED_GATES_FEATURE,
                 AUTHENTICATED_ROLLOUT_RECORDS_FEATURE,
                 MIXED_ROLLOUTS_FEATURE,
+                PAGED_ROLLOUT_RECORDS_FEATURE,
                 &Architecture::NATIVE.to_feature(),
             ]
             .map(str::to_owned)

@@ -3,16 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use machine_plan::rollout::{ParseRolloutError, Rollout};
+use machine_plan::rollout::{ParseRolloutError, RecordLayout, Rollout, possible_page_keys};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::seal;
-use crate::kube::{KubeClient, KubeError, ObjectMeta, PatchType};
+use crate::kube::{KubeClient, KubeError, ObjectMeta};
 
 const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "machined-rollout";
-const RECORD_KEY: &str = "rollout.json";
 /// The ConfigMap key of the record's seal. Older agents ignore this key, and leave an outdated seal
 /// when they change the record.
 const SEAL_KEY: &str = "seal";
@@ -38,6 +37,7 @@ pub enum RecordError {
 pub struct StoredRollout {
     /// The parsed rollout record.
     pub rollout: Rollout,
+    pub layout: RecordLayout,
     /// The ConfigMap's `resourceVersion`.
     pub revision: String,
     /// Whether the rollout is open and its record has a valid seal.
@@ -51,30 +51,73 @@ struct ConfigMap {
     data: BTreeMap<String, String>,
 }
 
-/// Reads the record of the cluster's most recent rollout. Returns `None` if there is no record.
+/// The ConfigMap as it was last read or written. A task that polls the record uses this copy to
+/// transfer only what has changed.
+#[derive(Default)]
+pub struct RecordCache {
+    revision: Option<String>,
+    data: BTreeMap<String, String>,
+}
+
+impl RecordCache {
+    /// Reads the record of the cluster's most recent rollout. Returns `None` if there is no record.
+    pub async fn read(
+        &mut self,
+        client: &KubeClient,
+    ) -> Result<Option<StoredRollout>, RecordError> {
+        match self.refresh(client).await {
+            Err(KubeError::Refused { code: 404, .. }) => {
+                *self = Self::default();
+                return Ok(None);
+            }
+            refreshed => refreshed?,
+        }
+        let decoded = Rollout::decode(&self.data).map_err(RecordError::Unreadable)?;
+        let sealed = match self.data.get(SEAL_KEY) {
+            Some(found) if decoded.rollout.needs_leader() => {
+                seal::verify_record_hmac(client, &decoded.sealed_text, found).await?
+            }
+            _ => false,
+        };
+        Ok(Some(StoredRollout {
+            rollout: decoded.rollout,
+            layout: decoded.layout,
+            sealed,
+            revision: self.revision.clone().unwrap_or_default(),
+        }))
+    }
+
+    async fn refresh(&mut self, client: &KubeClient) -> Result<(), KubeError> {
+        let path = format!("{CONFIG_MAPS_PATH}/{NAME}");
+        if self.revision.is_none() || self.revision != Some(client.get_version(&path).await?) {
+            let found: ConfigMap = client.get(&path).await?;
+            (self.revision, self.data) = (found.metadata.resource_version, found.data);
+        }
+        Ok(())
+    }
+
+    /// Seals the record, and replaces the revision that was last read or written.
+    pub async fn sign_and_write(
+        &mut self,
+        client: &KubeClient,
+        rollout: &Rollout,
+        layout: RecordLayout,
+    ) -> Result<(), RecordError> {
+        let revision = self.revision.as_deref().ok_or(RecordError::Changed)?;
+        let data = encode(client, rollout, layout, true).await?;
+        let keys = self.data.keys().chain(data.keys());
+        let changed = keys.filter(|key| self.data.get(*key) != data.get(*key));
+        let revision = patch_keys(client, revision, &data, changed.cloned().collect()).await?;
+        (self.revision, self.data) = (Some(revision), data);
+        Ok(())
+    }
+}
+
+/// Like [`RecordCache::read`], for a single request.
 pub async fn read_rollout_record(
     client: &KubeClient,
 ) -> Result<Option<StoredRollout>, RecordError> {
-    let found = match client
-        .get::<ConfigMap>(&format!("{CONFIG_MAPS_PATH}/{NAME}"))
-        .await
-    {
-        Err(KubeError::Refused { code: 404, .. }) => return Ok(None),
-        found => found?,
-    };
-    let text = found.data.get(RECORD_KEY).map_or("", String::as_str);
-    let rollout = Rollout::from_json(text).map_err(RecordError::Unreadable)?;
-    let sealed = match found.data.get(SEAL_KEY) {
-        Some(found) if rollout.needs_leader() => {
-            seal::verify_record_hmac(client, text, found).await?
-        }
-        _ => false,
-    };
-    Ok(Some(StoredRollout {
-        rollout,
-        sealed,
-        revision: found.metadata.resource_version.unwrap_or_default(),
-    }))
+    RecordCache::default().read(client).await
 }
 
 /// Seals and stores the record. Replaces `revision` if given, and otherwise creates a new record.
@@ -102,34 +145,69 @@ async fn store(
     revision: Option<&str>,
     sealed: bool,
 ) -> Result<(), RecordError> {
-    let text = serde_json::to_string(rollout).map_err(|e| KubeError::Unreadable(e.to_string()))?;
-    let seal = if sealed {
-        Some(seal::compute_record_hmac(client, &text).await?)
-    } else {
-        None
+    let data = encode(client, rollout, RecordLayout::Whole, sealed).await?;
+    let Some(revision) = revision else {
+        let object = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": { "name": NAME },
+            "data": data,
+        });
+        return client
+            .post(CONFIG_MAPS_PATH, &object)
+            .await
+            .map_err(write_error);
     };
-    let object = json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": { "name": NAME, "resourceVersion": revision },
-        "data": { RECORD_KEY: text, SEAL_KEY: seal },
+    let mut keys: Vec<_> = possible_page_keys().chain(data.keys().cloned()).collect();
+    keys.push(SEAL_KEY.to_owned());
+    patch_keys(client, revision, &data, keys).await.map(drop)
+}
+
+async fn encode(
+    client: &KubeClient,
+    rollout: &Rollout,
+    layout: RecordLayout,
+    sealed: bool,
+) -> Result<BTreeMap<String, String>, KubeError> {
+    let mut data = rollout
+        .encode(layout)
+        .map_err(|e| KubeError::Unreadable(e.to_string()))?;
+    if sealed {
+        let text: String = data.iter().map(|(_, value)| value.as_str()).collect();
+        data.push((
+            SEAL_KEY.to_owned(),
+            seal::compute_record_hmac(client, &text).await?,
+        ));
+    }
+    Ok(data.into_iter().collect())
+}
+
+/// Sets each of the `keys` to its value in `data`, or deletes the key if `data` lacks it. Returns the
+/// new revision.
+async fn patch_keys(
+    client: &KubeClient,
+    revision: &str,
+    data: &BTreeMap<String, String>,
+    keys: Vec<String>,
+) -> Result<String, RecordError> {
+    let changes: BTreeMap<_, _> = keys.iter().map(|key| (key, data.get(key))).collect();
+    // One empty entry clears `managedFields`, which would otherwise list every page in every response.
+    let patch = json!({
+        "metadata": { "resourceVersion": revision, "managedFields": [{}] },
+        "data": changes,
     });
-    let written = match revision {
-        None => client.post(CONFIG_MAPS_PATH, &object).await,
-        Some(_) => {
-            client
-                .patch(
-                    &format!("{CONFIG_MAPS_PATH}/{NAME}"),
-                    PatchType::Merge,
-                    &object,
-                )
-                .await
-        }
-    };
-    match written {
-        Err(KubeError::Refused {
+    let path = format!("{CONFIG_MAPS_PATH}/{NAME}");
+    client
+        .merge_and_get_version(&path, &patch)
+        .await
+        .map_err(write_error)
+}
+
+fn write_error(error: KubeError) -> RecordError {
+    match error {
+        KubeError::Refused {
             code: 404 | 409, ..
-        }) => Err(RecordError::Changed),
-        written => Ok(written?),
+        } => RecordError::Changed,
+        other => RecordError::Api(other),
     }
 }

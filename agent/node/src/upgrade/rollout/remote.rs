@@ -22,8 +22,8 @@ use machine_plan::formats::stable_text::operation_end_reason;
 use machine_plan::reconcile::stage::Stage;
 use machine_plan::rollout::{
     LEADER_LEASE, MIXED_ROLLOUTS_FEATURE, MachineProgress, MachineStatusReport,
-    MachineUpgradeState, OperationInProgress, PreflightReply, RequestOutcome, Rollout,
-    STAGES_REQUIRED_FOR_HEALTH, TargetMinorVersions, TrialBootState,
+    MachineUpgradeState, OperationInProgress, PAGED_ROLLOUT_RECORDS_FEATURE, PreflightReply,
+    RequestOutcome, Rollout, STAGES_REQUIRED_FOR_HEALTH, TargetMinorVersions, TrialBootState,
 };
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -462,13 +462,12 @@ fn report_from_status(
     if unsettled_stage.is_some_and(|one| one.verdict == StageVerdict::Held) {
         unsettled_stage = status.stages.iter().find(unsettled);
     }
+    let has_feature = |name: &str| version.features.iter().any(|feature| feature == name);
     Ok(MachineStatusReport {
         boot_id: to_truncated_single_line(&version.boot_id, 64),
         architecture: Architecture::from_features(&version.features),
-        supports_mixed_rollouts: version
-            .features
-            .iter()
-            .any(|feature| feature == MIXED_ROLLOUTS_FEATURE),
+        supports_mixed_rollouts: has_feature(MIXED_ROLLOUTS_FEATURE),
+        reads_paged_records: has_feature(PAGED_ROLLOUT_RECORDS_FEATURE),
         generation: status.generation,
         running: system.running.parse()?,
         inactive_version: system.other.parse().ok(),

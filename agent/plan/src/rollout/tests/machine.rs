@@ -116,6 +116,7 @@ impl SimulatedMachine {
             boot_id: "0".to_owned(),
             running: old_version(),
             supports_mixed_rollouts: true,
+            reads_paged_records: true,
             minors: Some(MinorVersionStatus {
                 components: parts.map(runs).collect(),
                 ..MinorVersionStatus::default()

@@ -40,7 +40,8 @@ pub(super) struct World {
     pub now: u64,
     pub machines: Vec<SimulatedMachine>,
     pub record: Rollout,
-    revision: u64,
+    pub layout: RecordLayout,
+    pub revision: u64,
     agents: BTreeMap<String, Agent>,
     pub gates: Result<(), String>,
     /// The rotation approval in the control planes' ledgers. It applies to every scope.
@@ -147,6 +148,7 @@ impl World {
             now: 0,
             machines,
             record,
+            layout: RecordLayout::Whole,
             revision: 1,
             agents,
             gates: Ok(()),
@@ -354,8 +356,13 @@ impl World {
         if *revision != self.revision {
             return Some(());
         }
-        (self.record, self.revision) = (next.rollout, revision + 1);
-        (agent.last_write, agent.passes) = (Some(now), agent.passes + 1);
+        agent.passes += 1;
+        let layout = next.record_layout(&observation);
+        if layout == self.layout && next.can_skip_write(record, &observation) {
+            return Some(());
+        }
+        (self.record, self.layout, self.revision) = (next.rollout, layout, revision + 1);
+        agent.last_write = Some(now);
         agent.answers.clear();
         for effect in next.effects {
             self.survives()?;

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 
 use machine_config::Role;
-use machine_plan::rollout::{Rollout, RolloutControlCommand, RolloutRequest, RolloutSettings};
+use machine_plan::rollout::{
+    RecordLayout, Rollout, RolloutControlCommand, RolloutRequest, RolloutSettings,
+};
 use serde_json::json;
 
 use super::super::cluster;
-use super::super::record::{self, RecordError};
+use super::super::record::{self, RecordCache, RecordError};
 use crate::kube::{KubeClient, NODES_PATH, PatchType};
 use crate::testing::control_plane::ControlPlane;
 use crate::testing::until;
@@ -18,6 +20,7 @@ async fn rollout_lists_nodes_stores_its_record_and_checks_gates_via_api_server()
     let control_plane = ControlPlane::start().await;
     let client = control_plane.kube.client(&control_plane.access).unwrap();
     let rollout = begin_rollout_from_node_list(&client).await;
+    assert_paged_record_is_sealed_and_replaceable(&client, rollout.clone()).await;
     assert_record_writes_detect_conflicts(&client, rollout).await;
     assert_gates_read_any_resource(&client).await;
 }
@@ -74,6 +77,68 @@ async fn begin_rollout_from_node_list(client: &KubeClient) -> Rollout {
     );
     assert_eq!(rollout.others, ["old (v1.36.1)"]);
     rollout
+}
+
+async fn assert_paged_record_is_sealed_and_replaceable(client: &KubeClient, mut rollout: Rollout) {
+    let path = "/api/v1/namespaces/kube-system/configmaps/machined-rollout";
+    let object = async || client.get::<serde_json::Value>(path).await.unwrap();
+    let key_count = async || object().await["data"].as_object().unwrap().len();
+    let (mut leader, mut follower) = (RecordCache::default(), RecordCache::default());
+    record::sign_and_write_record(client, &rollout, None)
+        .await
+        .unwrap();
+    leader.read(client).await.unwrap();
+    for (machines, layout, keys) in [
+        (1000, RecordLayout::Paged, 127),
+        (1000, RecordLayout::Paged, 127),
+        (20, RecordLayout::Paged, 5),
+        (20, RecordLayout::Whole, 2),
+        (20, RecordLayout::Paged, 5),
+    ] {
+        rollout
+            .machines
+            .resize(machines, rollout.machines[2].clone());
+        rollout.machines[9].note.push('"');
+        leader
+            .sign_and_write(client, &rollout, layout)
+            .await
+            .unwrap();
+        let stored = follower.read(client).await.unwrap().unwrap();
+        assert_eq!(
+            (&stored.rollout, stored.layout, stored.sealed),
+            (&rollout, layout, true)
+        );
+        assert_eq!(key_count().await, keys);
+        assert!(object().await["metadata"]["managedFields"].is_null());
+    }
+
+    let data = &object().await["data"];
+    let swapped = json!({ "data": {
+        "machines-1.json": data["machines-2.json"],
+        "machines-2.json": data["machines-1.json"],
+    } });
+    client
+        .patch(path, PatchType::Merge, &swapped)
+        .await
+        .unwrap();
+    let outdated = leader
+        .sign_and_write(client, &rollout, RecordLayout::Paged)
+        .await;
+    assert!(matches!(outdated, Err(RecordError::Changed)));
+    let forged = leader.read(client).await.unwrap().unwrap();
+    assert!(!forged.sealed);
+
+    // An operator's command writes the whole record, and leaves no page behind.
+    record::sign_and_write_record(client, &rollout, Some(&forged.revision))
+        .await
+        .unwrap();
+    assert_eq!(key_count().await, 2);
+    assert!(leader.read(client).await.unwrap().unwrap().sealed);
+    let key = "/api/v1/namespaces/kube-system/secrets/machined-rollout-key";
+    client.delete(key).await.unwrap();
+    assert!(!leader.read(client).await.unwrap().unwrap().sealed);
+    client.delete(path).await.unwrap();
+    assert!(leader.read(client).await.unwrap().is_none());
 }
 
 async fn assert_record_writes_detect_conflicts(client: &KubeClient, rollout: Rollout) {
