@@ -87,6 +87,8 @@ rooms:
 [group('parts of check')]
 unit: nextest
     cargo nextest run {{ without_e2e }}
+    @.ci/tool go >/dev/null
+    {{ go_env }} go -C image/components/heap test -count=1 .
     # Doc tests run only if there are any, because cargo needs a minute to find none.
     ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --doc --quiet
 

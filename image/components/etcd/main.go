@@ -21,6 +21,7 @@ func main() {
 		utility()
 	default:
 		upgrade(os.Args[1:])
+		keepHeapHeadroom(0, 128*mebibyte)
 		etcdmain.Main(os.Args)
 	}
 }

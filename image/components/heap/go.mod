@@ -1,0 +1,3 @@
+module machined.local/heap
+
+go 1.26.0
