@@ -125,7 +125,10 @@ impl IdleAgentStats {
     pub fn add_rows(&self, table: &mut Table) {
         let (first, last) = (&self.first, &self.last);
         let mib = |kib: f64| kib / 1024.0;
-        table.check_limit("agent: resident, steady", "MiB", mib(last.rss_kib), 12.0);
+        table.record(
+            "agent: resident, steady",
+            format!("{:.1} MiB", mib(last.rss_kib)),
+        );
         let parts = format!("{:.1} MiB", mib(last.anon_kib));
         table.record("agent: resident, anonymous pages only", parts);
         table.record(

@@ -2,7 +2,7 @@
 //! its own address, name and certificate, and requires a client certificate. They accept any config,
 //! and report that it matches their own.
 
-mod simulated;
+pub mod simulated;
 pub mod terraform;
 
 use std::convert::Infallible;

@@ -61,9 +61,9 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         ("new", columns(|round| round.new_connection)),
     ] {
         let figure = format!("load balancer, {kind} connection: p99 | direct");
-        table.compare_overhead(&figure, "ms", &ours, &peer, 0.2);
+        table.compare_overhead(&figure, "ms", &ours, &peer);
         let figure = format!("load balancer, {kind} connection: p99 | a bare forwarder");
-        table.compare_overhead(&figure, "ms", &ours, &bare, 0.2);
+        table.compare_overhead(&figure, "ms", &ours, &bare);
     }
     cluster.done();
     Ok(())

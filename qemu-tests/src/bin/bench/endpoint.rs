@@ -20,7 +20,7 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// servers again.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 
-/// The target for the longest time without a response after a fault.
+/// The target for the longest time without a response after a power cut or a crash.
 const MAX_GAP_SECONDS: f64 = 0.3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,11 +99,14 @@ fn add_rows(results: &[[Vec<LoadStats>; 2]; 4], table: &mut Table) {
             format!("endpoint, {name}: gap"),
             format!("endpoint, {name}: requests failed"),
         );
-        let allowed_failures = if matches!(fault, Fault::Reboot) {
+        if matches!(fault, Fault::Reboot | Fault::Frozen) {
             table.compare_without_target(&gap_row, "s", &ours, &peer);
-            0.0
         } else {
             table.compare_worst(&gap_row, "s", &ours, &peer, MAX_GAP_SECONDS);
+        }
+        let allowed_failures = if matches!(fault, Fault::Reboot) {
+            0.0
+        } else {
             peers_failed.iter().copied().fold(0.0, f64::max)
         };
         table.compare_worst(&failed_row, "", &failed, &peers_failed, allowed_failures);

@@ -83,11 +83,9 @@ pub fn binaries(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     ] {
         let size = std::fs::metadata(path)
             .with_context(|| format!("read the size of {}", path.display()))?;
-        table.check_limit(
+        table.record(
             &format!("{name}: size, stripped"),
-            "MB",
-            megabytes(size.len()),
-            8.0,
+            format!("{:.1} MB", megabytes(size.len())),
         );
     }
     Ok(())

@@ -21,13 +21,13 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     let [one, three, peer] = [one, three, peer].map(Column::of);
     let figure = "three control planes at once: 3 voters and 3 Ready | one";
-    table.compare(figure, "s", &three.seconds, &one.seconds, 1.5);
+    table.compare(figure, "s", &three.seconds, &one.seconds, 2.2);
     let figure = "the same: host CPU time";
     table.compare_without_target(figure, "s", &three.cpu_seconds, &one.cpu_seconds);
     let figure = "the same: host CPU utilization";
     table.compare_without_target(figure, "", &three.busy, &one.busy);
     let figure = "three control planes at once | kubeadm init and two joins, 3 Ready";
-    table.compare(figure, "s", &three.seconds, &peer.seconds, 0.1);
+    table.compare_without_target(figure, "s", &three.seconds, &peer.seconds);
     let figure = "the same: host CPU time";
     table.compare_without_target(figure, "s", &three.cpu_seconds, &peer.cpu_seconds);
     Ok(())

@@ -111,7 +111,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         "s",
         &each(|round| round.ready),
         &usable,
-        0.4,
+        0.38,
     );
     table.compare_without_target(
         "config accepted to node Ready | kubeadm init started to node Ready",

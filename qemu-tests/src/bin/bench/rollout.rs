@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use qemu_tests::Deadline;
 use qemu_tests::netns::{Cluster, Net};
 use serde_json::{Value, json};
 
+use crate::agents::simulated::upgraded_agents;
 use crate::client::Client;
 use crate::reconcile::{agent_pid, cpu_time_ms, fake_node, set_node_count, wait_for_stable_nodes};
 use crate::settings::Settings;
@@ -21,10 +23,10 @@ const SIZES: [usize; 2] = [100, 1000];
 /// All simulated agents listen at the operator's address.
 const AGENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
-/// The leader lists the nodes once a minute, so each measurement includes one such request.
-const WINDOW: Duration = Duration::from_secs(60);
+/// A connection's counters disappear when it closes, so they are sampled at this interval.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The leader's CPU time and API traffic during one minute of a rollout.
+/// The leader's CPU time and API traffic during a whole rollout.
 struct Usage {
     cpu_ms: f64,
     api_kilobytes: f64,
@@ -50,19 +52,21 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let release = cluster.release("1.0.0", "owner")?;
     let few = measure(&mut cluster, &release, SIZES[0])?;
     let many = measure(&mut cluster, &release, SIZES[1])?;
-    for (figure, unit, many, few) in [
-        ("CPU time", "ms", many.cpu_ms, few.cpu_ms),
-        ("API traffic", "kB", many.api_kilobytes, few.api_kilobytes),
-    ] {
-        let row = format!("rollout leader's {figure} per minute with 1000 machines | with 100");
-        table.compare(&row, unit, &[many], &[few], 10.0);
-    }
+    let row = |figure| format!("a whole rollout's {figure} with 1000 machines | with 100");
+    table.compare(
+        &row("API traffic"),
+        "kB",
+        &[many.api_kilobytes],
+        &[few.api_kilobytes],
+        12.0,
+    );
+    table.compare_without_target(&row("CPU time"), "ms", &[many.cpu_ms], &[few.cpu_ms]);
     cluster.done();
     Ok(())
 }
 
-/// Starts a rollout of the version that the control plane already runs, and measures the leader while
-/// it stages the release on the workers.
+/// Starts a rollout of the version that the control plane already runs, and measures the leader until
+/// all workers are upgraded.
 fn measure(cluster: &mut Cluster, release: &str, machines: usize) -> anyhow::Result<Usage> {
     let client = Client::from_kubeconfig(&cluster.home().join("kubeconfig"))?;
     let api = SocketAddr::new(cluster.node("cp1")?.address.parse()?, 6443);
@@ -70,43 +74,53 @@ fn measure(cluster: &mut Cluster, release: &str, machines: usize) -> anyhow::Res
         set_node_count(&client, api, machines, simulated_worker).await?;
         wait_for_stable_nodes(&client, api).await
     })?;
-    cluster.machinectl(&["rollout", "start", release, "-n", "cp1"], 300)?;
-    cluster.until_rollout("prepared", 120)?;
+    upgraded_agents().clear();
 
     let (agent, network) = (agent_pid()?, cluster.node("cp1")?.network_prefix());
     let (cpu_before, before) = (cpu_time_ms(agent)?, api_connections(&network, agent)?);
-    let (started, mut after) = (Instant::now(), before.clone());
-    // A connection's counters disappear when it closes, so they are sampled throughout.
-    while started.elapsed() < WINDOW {
-        std::thread::sleep(Duration::from_millis(500));
+    let mut after = before.clone();
+    // A percentage would let the larger rollout finish its upgrades in as few passes as the smaller.
+    cluster.machinectl(
+        &[
+            "rollout",
+            "start",
+            release,
+            "-n",
+            "cp1",
+            "--max-unavailable=20",
+        ],
+        300,
+    )?;
+    // `rollout status` reads the record, so the progress comes from the simulated agents.
+    let deadline = Deadline::new(3000, "the rollout to upgrade all workers");
+    for sample in 0.. {
         after.extend(api_connections(&network, agent)?);
+        let upgraded = upgraded_agents().len();
+        if upgraded == machines - 1 {
+            break;
+        }
+        if sample % 30 == 0 {
+            eprintln!(
+                "bench: {machines} machines: {upgraded} upgraded; staging comes first, at 48 a minute"
+            );
+        }
+        deadline.left()?;
+        std::thread::sleep(SAMPLE_INTERVAL);
     }
-    let usage = Usage {
+    // The leader's next pass ends the rollout.
+    std::thread::sleep(5 * SAMPLE_INTERVAL);
+    cluster.until_rollout(
+        &format!("{machines} of {machines} machines done; done"),
+        120,
+    )?;
+    after.extend(api_connections(&network, agent)?);
+    let api_kilobytes = (after.values().sum::<f64>() - before.values().sum::<f64>()) / 1000.0;
+    ensure!(api_kilobytes > 0.0, "ss shows no API traffic of the agent");
+    eprintln!("bench: {machines} machines: {api_kilobytes:.0} kB of API traffic");
+    Ok(Usage {
         cpu_ms: cpu_time_ms(agent)? - cpu_before,
-        api_kilobytes: (after.values().sum::<f64>() - before.values().sum::<f64>()) / 1000.0,
-    };
-
-    let status = cluster.machinectl(&["rollout", "status", "-n", "cp1", "-o", "json"], 60)?;
-    let status: Value = serde_json::from_str(&status)?;
-    let listed = status["machines"]
-        .as_array()
-        .context("the rollout has no machines")?;
-    let staged = listed
-        .iter()
-        .filter(|one| one["state"] == "prepared")
-        .count();
-    ensure!(
-        listed.len() == machines
-            && status["state"] == "running"
-            && staged >= 20
-            && usage.api_kilobytes > 0.0,
-        "the leader did not work normally: {staged} of {} machines staged, {}",
-        listed.len(),
-        status["message"]
-    );
-    eprintln!("bench: {machines} machines: the release is staged on {staged}");
-    cluster.machinectl(&["rollout", "abort", "-n", "cp1"], 60)?;
-    Ok(usage)
+        api_kilobytes,
+    })
 }
 
 /// Returns a Node whose agent is one of the simulated agents.

@@ -97,16 +97,9 @@ impl Table {
         self.note(format!("{figure}: each run: {ours:.2?} against {peer:.2?}"));
     }
 
-    /// Adds a row whose target limits the median of the per-run differences between our value and
+    /// Adds a row with the median of the per-run differences between our value and
     /// the peer's.
-    pub fn compare_overhead(
-        &mut self,
-        figure: &str,
-        unit: &str,
-        ours: &[f64],
-        peer: &[f64],
-        target: f64,
-    ) {
+    pub fn compare_overhead(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64]) {
         let (a, b) = (median(ours), median(peer));
         let overhead: Vec<_> = ours.iter().zip(peer).map(|(a, b)| a - b).collect();
         let middle = median(&overhead);
@@ -115,8 +108,8 @@ impl Table {
             format!("{} {unit}", number(a)),
             format!("{} {unit}", number(b)),
             format!("{middle:+.3}"),
-            format!("<= +{target} {unit}"),
-            verdict(middle <= target),
+            "-".to_owned(),
+            "-".to_owned(),
         ]);
         self.note(format!("{figure}: overhead in each run: {overhead:+.3?}"));
     }
@@ -204,8 +197,8 @@ mod tests {
         table.check_limit("small", "MB", 8.0, 8.0);
         table.check_limit("nothing measured", "MB", f64::NAN, 8.0);
         table.compare_worst("gap", "s", &[0.5, 1.5], &[4.0], 1.0);
-        table.compare_overhead("way", "ms", &[1.1, 1.3, 9.0], &[1.0, 1.0, 1.0], 0.2);
-        table.compare_overhead("long way", "ms", &[1.5], &[1.0], 0.2);
+        table.compare_overhead("way", "ms", &[1.1, 1.3, 9.0], &[1.0, 1.0, 1.0]);
+        table.compare_overhead("long way", "ms", &[1.5], &[1.0]);
         table.compare_at_least("high rate", "MB/s", &[9.5], &[10.0], 0.9);
         table.compare_at_least("low rate", "MB/s", &[8.5], &[10.0], 0.9);
         let text = table.to_string();

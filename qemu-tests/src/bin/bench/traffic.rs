@@ -38,8 +38,8 @@ const WARM_UP: Duration = Duration::from_secs(60);
 
 /// The name and unit of each metric, and its maximum ratio to the peer's value.
 const FIGURES: [(&str, &str, f64); 5] = [
-    ("load: 3000 objects written", "s", 1.1),
-    ("load: a write, p99", "ms", 1.1),
+    ("load: 3000 objects written", "s", 0.95),
+    ("load: a write, p99", "ms", 1.0),
     ("load: 3000 objects read", "s", 1.1),
     ("load: a read, p99", "ms", 1.1),
     ("load: etcd WAL fsync, mean", "ms", 1.1),

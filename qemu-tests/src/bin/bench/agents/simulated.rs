@@ -1,12 +1,20 @@
 //! The responses of a simulated agent: a healthy machine whose config matches whatever it is sent,
-//! and which stages any release at once.
+//! and which stages and boots version 1.0.0 at once.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hyper::body::Incoming;
 use machined_proto::v1;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
+
+/// Returns the names of the agents that have been upgraded to version 1.0.0.
+pub(crate) fn upgraded_agents() -> MutexGuard<'static, BTreeSet<String>> {
+    static UPGRADED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    UPGRADED.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Responds to one gRPC call as the worker `name`, and counts each received config in `accepted`.
 pub(super) async fn respond(
@@ -36,13 +44,14 @@ pub(super) async fn respond(
             reply!(v1::ApplyConfigRequest, response)
         }
         "Status" => {
+            let is_upgraded = upgraded_agents().contains(&name);
             let response = v1::StatusResponse {
                 generation: 1,
                 looked_at: 1,
                 hostname: name,
                 role: "worker".to_owned(),
                 system: Some(v1::SystemVersions {
-                    running: "0.9.0".to_owned(),
+                    running: if is_upgraded { "1.0.0" } else { "0.9.0" }.to_owned(),
                     other: "1.0.0".to_owned(),
                     ..Default::default()
                 }),
@@ -59,6 +68,10 @@ pub(super) async fn respond(
                 ..Default::default()
             };
             reply!(v1::PrepareUpgradeRequest, response)
+        }
+        "Upgrade" => {
+            upgraded_agents().insert(name);
+            reply!(v1::UpgradeRequest, v1::UpgradeResponse::default())
         }
         "GetMinors" => reply!(v1::GetMinorsRequest, v1::GetMinorsResponse::default()),
         "GetConfig" => reply!(v1::GetConfigRequest, v1::GetConfigResponse::default()),
