@@ -1,6 +1,7 @@
 """One entry of a bill of materials, whatever it came by."""
 
 import json
+import os
 import subprocess
 import sys
 from dataclasses import dataclass, field
@@ -49,6 +50,8 @@ def license_files(folder):
 def recognize(components):
     """Gives those that name no license the ones that their texts are."""
     silent = [component for component in components if not component.expression and not component.licenses]
-    found = json.loads(run("go", "run", ".", *(text for each in silent for text in each.texts), cwd=Path(__file__).parent / "scan"))
+    texts = [text for each in silent for text in each.texts]
+    # The scanner runs on the build host, also if a cross build has set GOARCH.
+    found = json.loads(run("go", "run", ".", *texts, cwd=Path(__file__).parent / "scan", env={**os.environ, "GOARCH": ""}))
     for component in silent:
         component.licenses = {name for text in component.texts for name in found[str(text)]}
