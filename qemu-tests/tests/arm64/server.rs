@@ -6,9 +6,9 @@ use std::path::Path;
 use anyhow::ensure;
 use qemu_tests::disk_rig::{SERVING, node};
 use qemu_tests::{
-    Image, Machine, Server, Spec, TestDir, UPGRADE_TIMEOUT, built_file, empty_disk,
+    Image, Machine, Server, Spec, TestDir, UPGRADE_TIMEOUT, apply, built_file, empty_disk,
     ensure_pod_resolves_names, kubectl, lone_control_plane, machinectl, machinectl_fails, put,
-    ready_kubeconfig, release, wait_until_settled,
+    ready_kubeconfig, release, until_kubectl_prints, wait_until_settled,
 };
 use serde_json::Value;
 
@@ -18,6 +18,29 @@ use crate::{Checks, arm64_image, ensure_contains};
 const BOOT_TIMEOUT: u64 = 900;
 
 const DATA_DISK: &str = "/dev/disk/by-id/nvme-QEMU_NVMe_Ctrl_data";
+
+/// The names of the machine's extensions, as its console lists them.
+const EXTENSIONS: &str = "gvisor, lvm, multipath";
+
+const SANDBOXED_POD: &str = "
+apiVersion: node.k8s.io/v1
+kind: RuntimeClass
+metadata: {name: gvisor}
+handler: runsc
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: sandboxed}
+spec:
+  runtimeClassName: gvisor
+  restartPolicy: Never
+  containers:
+    - name: main
+      image: localhost/machined/embedded:1
+      command: [/usr/bin/dmesg]
+      volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]
+  volumes: [{name: usr, hostPath: {path: /usr}}]
+";
 
 #[test]
 fn installed_server_upgrades_rolls_back_and_becomes_a_ready_node() -> anyhow::Result<()> {
@@ -54,7 +77,7 @@ fn installed_server_upgrades_rolls_back_and_becomes_a_ready_node() -> anyhow::Re
         server.ensure_volume_has_its_data(),
     );
     checks.record(
-        "the node becomes Ready with working DNS",
+        "the node becomes Ready, with working DNS and gVisor",
         server.bootstrap(&image, &test_dir),
     );
     checks.finish()?;
@@ -67,18 +90,16 @@ struct InstalledServer<'a> {
     home: &'a Path,
     spec: Spec,
     machine: Machine,
-    /// The names of the machine's extensions, as its console lists them.
-    extensions: String,
 }
 
 impl<'a> InstalledServer<'a> {
     /// Boots the unmodified installer image, and installs with the enrolment code from the serial port.
     fn install(image: &Image, test_dir: &'a TestDir) -> anyhow::Result<Self> {
         let home = test_dir.path();
-        let (files, extensions) = extensions_to_install()?;
+        let files = built_file("ARM64_EXTENSIONS", "current")?;
         let (demo, spec) = lone_control_plane(home)?;
         let config = demo.join("cp1.yaml");
-        let section = format!("\nmachine:\n  extensions: [{extensions}]\n");
+        let section = format!("\nmachine:\n  extensions: [{EXTENSIONS}]\n");
         let text = std::fs::read_to_string(&config)?;
         put(&config, &text.replacen("\nmachine:\n", &section, 1))?;
         let data = home.join("data.qcow2");
@@ -98,7 +119,6 @@ impl<'a> InstalledServer<'a> {
             home,
             machine: Machine::boot(image, test_dir, &spec)?,
             spec,
-            extensions,
         };
         let code = server.machine.enrolment_code(BOOT_TIMEOUT)?;
         let config = config.display().to_string();
@@ -124,12 +144,12 @@ impl<'a> InstalledServer<'a> {
 
     /// Checks that this boot has activated all extensions, and that their services and checks work.
     fn ensure_extensions_work(&self) -> anyhow::Result<()> {
-        let activated = format!("machined: activated the extensions {}", self.extensions);
+        let activated = format!("machined: activated the extensions {EXTENSIONS}");
         self.machine.console(&activated, 300)?;
         let listed = self.machinectl(&["extension", "list", "-o", "json"])?;
         let listed: Value = serde_json::from_str(&listed)?;
         let builds = listed[0]["result"]["extensions"].as_array();
-        for name in self.extensions.split(", ") {
+        for name in EXTENSIONS.split(", ") {
             let is_active = |build: &Value| build["name"] == name && build["state"] == "active";
             ensure!(
                 builds.is_some_and(|builds| builds.iter().any(is_active)),
@@ -198,15 +218,8 @@ impl<'a> InstalledServer<'a> {
         ensure_pod_resolves_names(home, &kubeconfig)?;
         let architecture = "-o=jsonpath={.status.nodeInfo.architecture}";
         let reported = kubectl(&kubeconfig, &["get", "node/cp1", architecture], 120)?;
-        ensure_contains(&reported, "arm64")
+        ensure_contains(&reported, "arm64")?;
+        apply(home, &kubeconfig, "sandboxed.yaml", SANDBOXED_POD)?;
+        until_kubectl_prints(&kubeconfig, &["logs", "sandboxed"], "Starting gVisor", 600).map(drop)
     }
-}
-
-/// Returns the directory with the image's extension files, and their names. Only `lvm` is required.
-fn extensions_to_install() -> anyhow::Result<(String, String)> {
-    let file = |name: &str| built_file("ARM64_EXTENSIONS", &format!("current/{name}.extension"));
-    file("lvm")?;
-    let mut names = vec!["gvisor", "lvm", "multipath"];
-    names.retain(|name| file(name).is_ok());
-    Ok((built_file("ARM64_EXTENSIONS", "current")?, names.join(", ")))
 }
