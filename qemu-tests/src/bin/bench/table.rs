@@ -209,8 +209,8 @@ mod tests {
         assert!(line("slow ").contains("1.000") && line("slow ").ends_with("MISSED"));
         assert!(line("quick").contains("0.333") && line("quick").ends_with("met"));
         assert!(line("gap").contains("1.500") && line("gap").ends_with("MISSED"));
-        assert!(line("way").contains("+0.300") && line("way").ends_with("MISSED"));
-        assert!(line("long way").contains("+0.500") && line("long way").ends_with("MISSED"));
+        assert!(line("way").contains("+0.300") && line("way").ends_with('-'));
+        assert!(line("long way").contains("+0.500") && line("long way").ends_with('-'));
         assert!(line("high rate").ends_with("met") && line("low rate").ends_with("MISSED"));
         assert!(line("small").ends_with("met"));
         assert!(line("nothing").ends_with("MISSED"));
