@@ -58,10 +58,10 @@ demo-cluster:
 check: native setup
     @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces
 
-# `check` and the default booted tests. CI runs this.
+# `check`, `check-arm64` and the default booted tests. CI runs this.
 [group('test')]
 test: native setup
-    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces test-images bios booted
+    @.ci/phases.py lint rooms check-arm64 test-binaries binaries unit provider-tests adapters namespaces test-images bios booted
 
 # Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
@@ -129,6 +129,13 @@ fuzz seconds="300" seed="1":
 deny:
     cargo deny --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-deny </dev/null
     cargo deny --offline --all-features check bans licenses sources
+
+# Checks that the agent and machinectl compile for arm64. Needs rustup's target, or micromamba.
+[group('more checks')]
+check-arm64: setup
+    @if command -v micromamba >/dev/null || [ -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)" ]; then \
+        ARCH=arm64 image/cargo.sh check --quiet -p machined -p machined-offsite -p machinectl; \
+    else echo "skipping the arm64 check; to enable it, run: rustup target add aarch64-unknown-linux-gnu" >&2; fi
 
 # Checks that machinectl compiles for macOS on Apple silicon. Nothing is linked or run.
 [group('more checks')]
