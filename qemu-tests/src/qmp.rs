@@ -30,7 +30,9 @@ impl Channel {
 
     pub(crate) fn send(&mut self, command: &str, arguments: &Value) -> anyhow::Result<()> {
         let line = json!({"execute": command, "arguments": arguments});
-        Ok(writeln!(self.0.get_mut(), "{line}")?)
+        // QEMU runs a command at its closing brace. After `quit`, a separate write of the newline can fail.
+        let line = format!("{line}\n");
+        Ok(self.0.get_mut().write_all(line.as_bytes())?)
     }
 
     /// Returns the next message that matches `wanted`, and skips other messages such as greetings
