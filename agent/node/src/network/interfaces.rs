@@ -44,17 +44,17 @@ pub(crate) fn default_route_interfaces() -> Vec<(String, bool)> {
 }
 
 // The columns are: interface, destination, gateway, flags, two counters, metric, mask. The kernel
-// sorts the routes by destination, so reading stops after the default routes. A large cluster adds
-// a route for every node.
+// sorts the routes by destination, so any default routes come first, and reading stops at the first
+// other destination. A large cluster adds a route for every node.
 fn default_interface_v4(table: impl BufRead) -> Option<String> {
     let mut defaults: Vec<(u32, String)> = Vec::new();
-    for line in table.lines().map_while(Result::ok) {
+    for line in table.lines().map_while(Result::ok).skip(1) {
         let fields: Vec<_> = line.split_whitespace().collect();
         match fields[..] {
             [name, "00000000", _, _, _, _, metric, "00000000", ..] => {
                 defaults.push((metric.parse().unwrap_or(u32::MAX), name.to_owned()));
             }
-            [_, destination, ..] if destination != "00000000" && !defaults.is_empty() => break,
+            [_, destination, ..] if destination != "00000000" => break,
             _ => {}
         }
     }
@@ -65,15 +65,11 @@ fn default_interface_v4(table: impl BufRead) -> Option<String> {
 // The columns are: destination, its prefix length, source, its prefix length, next hop, metric, two
 // counters, flags, interface. The last route is the kernel's reject route on loopback.
 fn default_interface_v6(table: &str) -> Option<String> {
-    let routes = table
+    let defaults = table
         .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let defaults = routes.filter(|fields| {
-        fields.len() > 9
-            && fields[0].bytes().all(|b| b == b'0')
-            && fields[1] == "00"
-            && fields[9] != "lo"
-    });
+        .filter(|line| line.starts_with("00000000000000000000000000000000 00 "))
+        .map(|line| line.split_whitespace().collect::<Vec<_>>())
+        .filter(|fields| fields.len() > 9 && fields[9] != "lo");
     let best = defaults.min_by_key(|fields| u32::from_str_radix(fields[5], 16).unwrap_or(u32::MAX));
     best.map(|fields| fields[9].to_owned())
 }
@@ -139,7 +135,10 @@ pub(crate) fn host_interface_addresses() -> impl Iterator<Item = (String, IpNet)
 
 #[cfg(test)]
 mod tests {
+    use std::fs::read_to_string;
+
     use super::{default_interface_v4, default_interface_v6, parse_nameservers};
+    use crate::testing::space::NetNamespace;
 
     #[test]
     fn nameservers_are_parsed_without_link_local_addresses() {
@@ -152,28 +151,62 @@ mod tests {
         assert!(parse_nameservers("# No DNS servers known.\nsearch .\n").is_empty());
     }
 
+    const HEADER: &str =
+        "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
+
+    fn route(name: &str, to: &str, metric: u32, mask: &str) -> String {
+        format!("{name}\t{to}\t0101A8C0\t0003\t0\t0\t{metric}\t{mask}\t0\t0\t0\n")
+    }
+
     #[test]
-    fn routes_after_the_ipv4_default_routes_are_not_read() {
-        let route = |name: &str, to: &str, metric: u32, mask: &str| {
-            format!("{name}\t{to}\t0101A8C0\t0003\t0\t0\t{metric}\t{mask}\t0\t0\t0\n")
-        };
+    fn ipv4_pod_routes_are_not_read_with_or_without_a_default_route() {
         let pod_route = route("eth0", "0001F40A", 0, "00FFFFFF");
         // A VPN's route to 0.0.0.0/1 has the same destination, but is not a default route.
-        let table = route("eth0", "00000000", 200, "00000000")
+        let defaults = route("eth0", "00000000", 200, "00000000")
             + &route("tun0", "00000000", 0, "00000080")
-            + &route("eth1", "00000000", 100, "00000000")
-            + &pod_route.repeat(300);
-        let mut unread = table.as_bytes();
-        assert_eq!(default_interface_v4(&mut unread).as_deref(), Some("eth1"));
-        assert_eq!(unread.len(), 299 * pod_route.len());
+            + &route("eth1", "00000000", 100, "00000000");
+        for (defaults, expected) in [(defaults.as_str(), Some("eth1")), ("", None)] {
+            let table = [HEADER, defaults, &pod_route.repeat(300)].concat();
+            let mut unread = table.as_bytes();
+            assert_eq!(default_interface_v4(&mut unread).as_deref(), expected);
+            assert_eq!(unread.len(), 299 * pod_route.len());
+        }
+    }
+
+    #[test]
+    fn default_routes_are_found_in_the_kernels_table_if_they_were_added_last() {
+        let [node, router] = std::array::from_fn(|_| NetNamespace::new());
+        node.connect_veth(
+            "lan",
+            ["192.0.2.2/24", "fd09::2/64"],
+            &router,
+            ["192.0.2.1/24", "fd09::1/64"],
+        );
+        let read_tables = || {
+            node.run(|| {
+                let read = |name| read_to_string(format!("/proc/thread-self/net/{name}")).unwrap();
+                [
+                    default_interface_v4(read("route").as_bytes()),
+                    default_interface_v6(&read("ipv6_route")),
+                ]
+            })
+        };
+        for subnet in ["0.0.0.0/1", "0.0.1.0/24", "10.244.1.0/24", "128.0.0.0/1"] {
+            node.ip(&format!("route add {subnet} via 192.0.2.1"));
+        }
+        node.ip("-6 route add ::/1 via fd09::1");
+        assert_eq!(read_tables(), [None, None]);
+        node.ip("route add default via 192.0.2.1");
+        node.ip("-6 route add default via fd09::1");
+        assert_eq!(read_tables(), [Some("lan".into()), Some("lan".into())]);
     }
 
     #[test]
     fn default_interface_is_that_of_the_lowest_metric_default_route() {
-        let table = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
-                     eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n\
-                     eth2\t00000000\t0101A8C0\t0003\t0\t0\t2048\t00000000\t0\t0\t0\n\
-                     eth1\t00000000\t0101A8C0\t0003\t0\t0\t1024\t00000000\t0\t0\t0\n";
+        let table = HEADER.to_owned()
+            + &route("eth2", "00000000", 2048, "00000000")
+            + &route("eth1", "00000000", 1024, "00000000")
+            + &route("eth0", "0000000A", 0, "00FFFFFF");
         assert_eq!(
             default_interface_v4(table.as_bytes()).as_deref(),
             Some("eth1")
