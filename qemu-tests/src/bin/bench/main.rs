@@ -128,12 +128,12 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     table.compare(
         "memory in use with all pods running | with kubeadm",
         "MiB",
-        &each(|round| round.memory),
-        &theirs(|round| round.memory),
+        &Vec::from_iter(ours.iter().filter_map(|round| round.memory)),
+        &Vec::from_iter(peers.iter().filter_map(|round| round.memory)),
         0.8,
     );
-    if let Some(first) = ours.first() {
-        first.agent.add_rows(table);
+    if let Some(agent) = ours.iter().find_map(|round| round.agent.as_ref()) {
+        agent.add_rows(table);
     }
     Ok(())
 }
