@@ -289,12 +289,13 @@ e2e-database filter="": binaries qemu helm
     image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.36 image/build.sh); \
         just run-suite database {{ quote(filter) }} --no-capture "$image" "$PWD/target/releases-database"
 
-# a control plane and a worker on the previous release's image: rollout, rollback, and both clients | QEMU, the Git history | 1 h
+# a control plane on an encrypted mirror and a worker, from the previous release: rollout, rollback, and both clients | QEMU, the Git history | 1 h
 [private]
-e2e-previous-release: binaries qemu
+e2e-previous-release $EARLIER_COMMIT=env("EARLIER_COMMIT", "b68e271b"): binaries qemu
     MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_VERSION=0.0.2 image/release.sh target/releases-current/0.0.2.release
     image=$(qemu-tests/earlier-image.sh 0.0.1); agent=$(qemu-tests/earlier-agent.sh); \
-        PREVIOUS_MACHINECTL="${agent%/*}/machinectl" just run-suite previous-release "" --no-capture "$image" "$PWD/target/releases-current"
+        PREVIOUS_MACHINECTL="${agent%/*}/machinectl" CURRENT_MACHINECTL={{ quote(bin) }}/machinectl \
+        just run-suite previous-release previous_release --no-capture "$image" "$PWD/target/releases-current"
 
 # an encrypted mirror from the first release with mirrors: upgrade and rollback | QEMU, the Git history | 1 h
 [private]
@@ -451,7 +452,7 @@ conformance filter="": (e2e "conformance" filter)
 [private]
 run-suite suite $FILTER="" options="" $MACHINED_IMAGE=(cache / "current-image") $MACHINED_RELEASES=(justfile_directory() / "target/releases"): binaries nextest
     @if [ -e "qemu-tests/tests/$FILTER.rs" ]; then select=(--test "$FILTER"); else select=(${FILTER:+"$FILTER"}); fi; \
-        export MACHINED={{ quote(bin) }}/machined MACHINECTL={{ quote(bin) }}/machinectl; \
+        export MACHINED={{ quote(bin) }}/machined MACHINECTL=${PREVIOUS_MACHINECTL:-{{ quote(bin) }}/machinectl}; \
         export STORY_LOGS="{{ cache }}/stories" MACHINED_SNAPSHOTS="${MACHINED_SNAPSHOTS-{{ cache }}/snapshots}"; \
         image/programs.sh cargo nextest run --workspace --filterset 'package(qemu-tests)' --profile {{ suite }} {{ options }} "${select[@]}"
 

@@ -33,11 +33,22 @@ impl Rig {
     /// Like [`Rig::new`], for a machine that runs this image.
     pub fn with_image(image: Image, name: &str, install: &str) -> anyhow::Result<Self> {
         let test_dir = TestDir::new(name)?;
-        let (demo, mut spec) = lone_control_plane(test_dir.path())?;
+        let (demo, spec) = lone_control_plane(test_dir.path())?;
+        Self::for_machine(image, test_dir, demo.join("cp1.yaml"), spec, install)
+    }
+
+    /// Like [`Rig::with_image`], for a control plane `cp1` whose config and spec already exist.
+    pub fn for_machine(
+        image: Image,
+        test_dir: TestDir,
+        config: PathBuf,
+        mut spec: Spec,
+        install: &str,
+    ) -> anyhow::Result<Self> {
         spec.restarts = true;
-        spec.server = Some(Server::default());
+        spec.server.get_or_insert_default();
         let rig = Self {
-            config: demo.join("cp1.yaml"),
+            config,
             first: NvmeDisk::new(test_dir.path(), "first"),
             second: NvmeDisk::new(test_dir.path(), "second"),
             image,
@@ -186,6 +197,19 @@ impl Rig {
             deadline.left().context(status)?;
             std::thread::sleep(Duration::from_secs(10));
         }
+    }
+
+    /// Waits until both disks are in sync, and checks that the TPM has unlocked both encrypted volumes.
+    pub fn assert_unlocked_and_in_sync(&self, machine: &Machine) -> anyhow::Result<()> {
+        for disk in [&self.first, &self.second] {
+            self.wait_for_disk(machine, disk, "in-sync")?;
+        }
+        let status = self.run(machine, &["status", "-o=json"])?;
+        ensure!(
+            status.matches(r#""unlockedBy": "tpm""#).count() == 2,
+            "{status}"
+        );
+        Ok(())
     }
 
     /// Creates an installer image with these options of `machinectl media`, and attaches it by USB.

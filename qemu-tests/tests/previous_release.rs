@@ -1,11 +1,16 @@
 //! Tests the upgrade from the previous release's real image to the current release, and the rollback.
+//! The control plane runs on an encrypted mirror.
+//!
+//! `MACHINECTL` is the previous release's client, so that release creates the secrets, the configs
+//! and the disks.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use qemu_tests::disk_rig::{BOOT_TIMEOUT, Rig};
 use qemu_tests::{
-    Image, LocalCluster, TestDir, apply, binary, kubectl, other_machinectl, release,
-    until_kubectl_prints,
+    Image, Machine, Server, Spec, TestDir, TwoNodes, apply, binary, kubectl, other_machinectl,
+    ready_kubeconfig, release, until_kubectl_prints,
 };
 
 /// The versions that the recipe gives to the two builds.
@@ -38,33 +43,33 @@ spec:
         - {name: data, hostPath: {path: /var/lib/volumes/db, type: DirectoryOrCreate}}
 "#;
 
-/// Commands that both builds of machinectl must be able to run against both agents.
-const COMMANDS: [&str; 9] = [
-    "status --wait --timeout 10h",
-    "health",
-    "plan -n cp1,w1",
-    "events -n cp1",
-    "services -n w1",
-    "logs kubelet.service -n w1",
-    "config get -n w1",
-    "config history -n cp1",
-    "etcd members",
+/// Commands that both builds of machinectl must be able to run against both agents, and the machines
+/// to which each command is sent.
+const COMMANDS: [(&str, &[&str]); 10] = [
+    ("status --wait --timeout 10h", BOTH),
+    ("health", BOTH),
+    ("plan", BOTH),
+    ("events", CP1),
+    ("services", W1),
+    ("logs kubelet.service", W1),
+    ("config get", W1),
+    ("config history", CP1),
+    ("etcd members", CP1),
+    ("raid status", CP1),
 ];
+const CP1: &[&str] = &["cp1"];
+const W1: &[&str] = &["w1"];
+const BOTH: &[&str] = &["cp1", "w1"];
 
 #[test]
 fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() -> anyhow::Result<()>
 {
-    let (image, test_dir) = (Image::from_env()?, TestDir::new("previous-release")?);
-    let home = test_dir.path();
-    let old_client = binary("PREVIOUS_MACHINECTL", "previous release's machinectl")?;
-    let new_client = binary("MACHINECTL", "machinectl")?;
-    let run = |client: &Path, args: &[&str]| other_machinectl(client, home, args, 3600);
-    let cluster = LocalCluster::new(home, "previous")?;
-    let image = format!("--image={}", image.folder().display());
-    let create = ["cluster", "create", "previous", "--firmware", "--workers=1"];
-    run(&old_client, &[&create[..], &[&image]].concat())?;
-    let kubeconfig = cluster.kubeconfig();
-    apply(home, &kubeconfig, "database.yaml", DATABASE)?;
+    let old_client = binary("MACHINECTL", "previous release's machinectl")?;
+    let new_client = binary("CURRENT_MACHINECTL", "machinectl")?;
+    let current = release(CURRENT)?;
+    let cluster = Cluster::boot()?;
+    let kubeconfig = cluster.bootstrap(&old_client)?;
+    apply(cluster.rig.home(), &kubeconfig, "database.yaml", DATABASE)?;
 
     let identities = || {
         let uids = "-ojsonpath={.items[*].metadata.uid}";
@@ -79,56 +84,120 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
     let mut failures = Vec::new();
     let mut records = String::new();
     let mut check = |version: &str| {
+        eprintln!("checking version {version}");
         for client in [&old_client, &new_client] {
-            failures.extend(failed_commands(client, &cluster, version));
+            for error in cluster.failed_commands(client, version) {
+                let failure = format!("on version {version}: {error:#}");
+                eprintln!("{failure}");
+                failures.push(failure);
+            }
         }
+        cluster.rig.assert_unlocked_and_in_sync(&cluster.cp1)?;
         append_record(&kubeconfig, &mut records, version)?;
         ensure!(identities()? == before, "an object was lost or recreated");
         anyhow::Ok(())
     };
     check(PREVIOUS)?;
 
-    let current = release(CURRENT)?;
-    run(&old_client, &["rollout", "start", &current, "--wait"])?;
+    eprintln!("upgrading");
+    cluster.run(&old_client, &["rollout", "start", &current, "--wait"], CP1)?;
     check(CURRENT)?;
 
-    run(&new_client, &["rollback", "-n", "w1"])?;
-    run(&old_client, &["rollback", "-n", "cp1"])?;
+    eprintln!("rolling back");
+    cluster.run(&new_client, &["rollback"], W1)?;
+    cluster.run(&old_client, &["rollback"], CP1)?;
     check(PREVIOUS)?;
 
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    drop(cluster);
-    test_dir.done();
+    let Cluster { cp1, w1, rig } = cluster;
+    drop((cp1, w1));
+    rig.test_dir.done();
     Ok(())
 }
 
-/// Runs a client against machines that must be on `version`, and describes each failure.
-fn failed_commands(client: &Path, cluster: &LocalCluster<'_>, version: &str) -> Vec<String> {
-    let run = |args: &[&str]| other_machinectl(client, cluster.home, args, 900);
-    let mut results = Vec::new();
-    for command in COMMANDS {
-        results.push(run(&command.split(' ').collect::<Vec<_>>()).map(drop));
+/// A control plane on an encrypted mirror, and a worker.
+struct Cluster {
+    cp1: Machine,
+    w1: Machine,
+    rig: Rig,
+}
+
+impl Cluster {
+    /// Boots both machines from the previous release's image, and gives the control plane its config.
+    fn boot() -> anyhow::Result<Self> {
+        let (image, test_dir) = (Image::from_env()?, TestDir::new("previous-release")?);
+        let nodes = TwoNodes::generate(test_dir.path(), "")?;
+        let [control_plane, worker] = [nodes.control_plane, nodes.worker].map(|spec| Spec {
+            server: Some(Server {
+                instruction_clock: true,
+                ..Server::default()
+            }),
+            restarts: true,
+            shell: true,
+            ..spec
+        });
+        let (config, mirror) = (
+            nodes.documents.join("cp1.yaml"),
+            "{mirror: {serial: second}}",
+        );
+        let rig = Rig::for_machine(image, test_dir, config, control_plane, mirror)?;
+        rig.turn_on_encryption()?;
+        let w1 = Machine::boot(&rig.image, &rig.test_dir, &worker)?;
+        let cp1 = rig.boot_converted()?;
+        w1.console("machined: maintenance", BOOT_TIMEOUT)?;
+        Ok(Self { cp1, w1, rig })
     }
-    for name in ["cp1", "w1"] {
-        let config = cluster.kubeconfig().with_file_name(format!("{name}.yaml"));
+
+    /// Bootstraps the control plane, joins the worker, and returns a kubeconfig.
+    fn bootstrap(&self, client: &Path) -> anyhow::Result<PathBuf> {
+        eprintln!("bootstrapping");
+        let wait = ["status", "--wait", "--timeout", "10h"];
+        self.run(client, &["bootstrap"], CP1)?;
+        self.apply_config(client, "w1")?;
+        let serving = "w1 is serving the machine API";
+        self.w1.console(serving, BOOT_TIMEOUT)?;
+        self.run(client, &wait, BOTH)?;
+        ready_kubeconfig(self.rig.home(), &self.cp1, &self.node("cp1"))
+    }
+
+    /// Returns a machine's name and forwarded address, as `-n` takes them.
+    fn node(&self, name: &str) -> String {
+        let machine = if name == "cp1" { &self.cp1 } else { &self.w1 };
+        format!("{name}={}", machine.api)
+    }
+
+    /// Runs a client against the named machines.
+    fn run(&self, client: &Path, args: &[&str], names: &[&str]) -> anyhow::Result<String> {
+        let nodes: Vec<_> = names.iter().map(|name| self.node(name)).collect();
+        let nodes = nodes.join(",");
+        let args = [args, &["-n", &nodes]].concat();
+        other_machinectl(client, self.rig.home(), &args, 3600)
+    }
+
+    fn apply_config(&self, client: &Path, name: &str) -> anyhow::Result<String> {
+        let config = self.rig.config.with_file_name(format!("{name}.yaml"));
         let config = config.display().to_string();
-        results.push(run(&["apply-config", "-n", name, "-f", &config]).map(drop));
+        self.run(client, &["apply-config", "-f", &config], &[name])
     }
-    let fetched = cluster
-        .home
-        .join("fetched-kubeconfig")
-        .display()
-        .to_string();
-    results.push(run(&["kubeconfig", "-n", "cp1", "-o", &fetched]).map(drop));
-    results.push(run(&["status", "-o", "json"]).and_then(|status| {
-        let running = format!("\"running\": \"{version}\"");
-        ensure!(status.matches(&running).count() == 2, "{status}");
-        Ok(())
-    }));
-    let errors = results.into_iter().filter_map(Result::err);
-    errors
-        .map(|error| format!("on version {version}: {error:#}"))
-        .collect()
+
+    /// Runs a client against machines that must be on `version`, and returns each failure.
+    fn failed_commands(&self, client: &Path, version: &str) -> Vec<anyhow::Error> {
+        let mut results = Vec::new();
+        for (command, names) in COMMANDS {
+            results.push(self.run(client, &command.split(' ').collect::<Vec<_>>(), names));
+        }
+        results.extend(BOTH.iter().map(|name| self.apply_config(client, name)));
+        let fetched = self.rig.home().join("fetched-kubeconfig");
+        let fetched = fetched.display().to_string();
+        results.push(self.run(client, &["kubeconfig", "-o", &fetched], CP1));
+        let status = self.run(client, &["status", "-o", "json"], BOTH);
+        results.push(status.and_then(|status| {
+            let running = format!("\"running\": \"{version}\"");
+            ensure!(status.matches(&running).count() == 2, "{status}");
+            Ok(status)
+        }));
+        results.into_iter().filter_map(Result::err).collect()
+    }
 }
 
 /// Checks that the database's volume has all earlier records, and adds one with the password.

@@ -1,8 +1,7 @@
 //! Tests an encrypted mirror that the first release with mirrors has created.
 
-use anyhow::ensure;
 use qemu_tests::disk_rig::{Rig, assert_booted, assert_marker, node, write_marker};
-use qemu_tests::{Machine, upgrade};
+use qemu_tests::upgrade;
 
 #[test]
 fn encrypted_mirror_of_an_earlier_release_is_upgraded_and_rolled_back() -> anyhow::Result<()> {
@@ -13,7 +12,7 @@ fn encrypted_mirror_of_an_earlier_release_is_upgraded_and_rolled_back() -> anyho
 
     eprintln!("upgrading");
     upgrade(rig.home(), &node(&machine), "0.0.1")?;
-    assert_unlocked_and_in_sync(&rig, &machine)?;
+    rig.assert_unlocked_and_in_sync(&machine)?;
     assert_marker(&mut machine, "earlier")?;
     write_marker(&mut machine, "current")?;
 
@@ -25,7 +24,7 @@ fn encrypted_mirror_of_an_earlier_release_is_upgraded_and_rolled_back() -> anyho
         120,
     )?;
     rig.run(&machine, &["rollback"])?;
-    assert_unlocked_and_in_sync(&rig, &machine)?;
+    rig.assert_unlocked_and_in_sync(&machine)?;
     machine.sh("grep ^IMAGE_VERSION=.*0.0.0 /usr/lib/os-release", 60)?;
     machine.cut_power();
 
@@ -35,17 +34,5 @@ fn encrypted_mirror_of_an_earlier_release_is_upgraded_and_rolled_back() -> anyho
     assert_marker(&mut machine, "current")?;
     machine.cut_power();
     rig.test_dir.done();
-    Ok(())
-}
-
-fn assert_unlocked_and_in_sync(rig: &Rig, machine: &Machine) -> anyhow::Result<()> {
-    for disk in [&rig.first, &rig.second] {
-        rig.wait_for_disk(machine, disk, "in-sync")?;
-    }
-    let status = rig.run(machine, &["status", "-o=json"])?;
-    ensure!(
-        status.matches(r#""unlockedBy": "tpm""#).count() == 2,
-        "{status}"
-    );
     Ok(())
 }
