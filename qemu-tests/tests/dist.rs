@@ -1,5 +1,5 @@
 //! Tests that each downloadable image format boots on the kind of machine it is meant for, and
-//! results in a Ready node.
+//! results in a Ready node. Also checks the size of the installer images.
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +10,9 @@ use qemu_tests::{
 };
 
 const NAME: &str = concat!("machined-", env!("CARGO_PKG_VERSION"));
+
+/// The size limit of an installer image, in bytes. docs/bench.md has the reason.
+const INSTALLER_SIZE_LIMIT: u64 = 450_000_000;
 
 /// Returns the path of a file that `just dist` has built.
 fn downloaded(name: &str) -> anyhow::Result<String> {
@@ -274,6 +277,18 @@ fn google_cloud_archive_boots_to_a_ready_node() -> anyhow::Result<()> {
     let disk = fixture.file("disk.raw");
     let machine = fixture.boot_with_seed(&disk, "raw", true)?;
     fixture.bootstrap_and_finish(machine)
+}
+
+#[test]
+fn installer_images_are_within_the_size_limit() -> anyhow::Result<()> {
+    for name in ["medium.iso", "medium.efi"] {
+        let size = std::fs::metadata(downloaded(name)?).context(name)?.len();
+        ensure!(
+            size <= INSTALLER_SIZE_LIMIT,
+            "{name} has {size} bytes, and the limit is {INSTALLER_SIZE_LIMIT}"
+        );
+    }
+    Ok(())
 }
 
 #[test]
