@@ -112,9 +112,16 @@ def current_commit() -> str:
     return subprocess.check_output([ROOT / "image/dist/commit.sh", "--untracked"], text=True).strip()
 
 
+def kvm_failed_since_boot() -> bool:
+    """Whether a test boot has found that /dev/kvm runs no machines. The crate in agent/kvm writes these files."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "machined"
+    boot = b"\nboot " + Path("/proc/sys/kernel/random/boot_id").read_bytes()
+    return any(boot in file.read_bytes() for file in cache.glob("no-kvm*"))
+
+
 def host_cpu() -> str:
     model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    kvm = "KVM" if os.access("/dev/kvm", os.R_OK | os.W_OK) else "no KVM"
+    kvm = "KVM" if os.access("/dev/kvm", os.R_OK | os.W_OK) and not kvm_failed_since_boot() else "no KVM"
     return f"{len(os.sched_getaffinity(0))} x {model[1] if model else os.uname().machine}, {kvm}"
 
 

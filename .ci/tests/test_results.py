@@ -66,6 +66,16 @@ class Results(unittest.TestCase):
         self.assertGreaterEqual(self.column("seconds")[0], 1)
         self.assertRegex(self.shell("just e2e")[0], rf"\nbooted +failed +{self.commit[:8]} +\d+m\d\ds +\d+ x .*KVM\n")
 
+    def test_kvm_that_failed_since_this_boot_is_recorded_as_no_kvm(self):
+        failure = self.root.parent / ".cache/machined/no-kvm-usr-bin-qemu"
+        failure.parent.mkdir(parents=True)
+        this_boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        # The host may have no /dev/kvm, so the access check is replaced.
+        script = "import os, results; os.access = lambda *_: True; print(results.host_cpu())"
+        for boot, expected in [(this_boot, "no KVM"), ("an-earlier-boot", "KVM")]:
+            failure.write_text(f"/dev/kvm runs no machines\nboot {boot}\nuser 0\n")
+            self.assertRegex(self.shell(f"cd .ci && python3 -B -c '{script}'")[0], f", {expected}\n$")
+
     def test_filtered_run_does_not_count_for_the_suite(self):
         self.shell("just e2e booted install && KUBERNETES_MINOR=1.35 just e2e booted")
         self.assertEqual(self.column("part"), ["install", "KUBERNETES_MINOR=1.35"])
