@@ -1,6 +1,7 @@
 //! The reconcile loop, which makes the machine match its config: it observes, plans, acts and
 //! repeats.
 
+mod cluster_dns;
 mod pace;
 
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::unfinished_rotation::unfinished_rotation_conditions;
 use crate::wake::WakeSignal;
 use crate::watch::ConditionMonitor;
 use crate::watchdog::ReconcilerWatchdog;
+use cluster_dns::ClusterDnsMonitor;
 use pace::{
     CONVERGED_PASS_INTERVAL, pass_interval_when_converged, pass_interval_while_converging,
     process_cpu_time,
@@ -84,6 +86,7 @@ struct History {
     idle_passes: usize,
     stages: Vec<StageStatus>,
     desired: Option<(DesiredInputs, Arc<DesiredState>)>,
+    dns: ClusterDnsMonitor,
 }
 
 struct StageOutcome {
@@ -126,9 +129,15 @@ impl Reconciler {
                 .await;
                 continue;
             };
-            if let Some(pause) = Box::pin(self.pass(&entry, secrets, &mut history)).await
-                && self.sleep_or_wake(pause).await
-            {
+            let Some(pause) = Box::pin(self.pass(&entry, secrets, &mut history)).await else {
+                continue;
+            };
+            let probe_dns = || self.node.probe_cluster_dns(&entry);
+            let was_woken = tokio::select! {
+                was_woken = self.sleep_or_wake(pause) => was_woken,
+                () = Box::pin(history.dns.until_outage_ends(probe_dns)) => true,
+            };
+            if was_woken {
                 history.idle_passes = 0;
             }
         }
@@ -178,7 +187,18 @@ impl Reconciler {
             desired,
             plan,
         };
-        self.report_conditions(entry, &pass, &stages).await;
+        // DNS is checked before the status is published, so that a client never sees a settled
+        // control plane that has not checked DNS yet.
+        if cluster_dns::is_monitored(&entry.bundle.config)
+            && pass.observed.kube.api_server.seen().is_some()
+        {
+            let probe = Box::pin(self.node.probe_cluster_dns(entry));
+            history.dns.check_if_due(probe).await;
+        } else {
+            history.dns = ClusterDnsMonitor::Unchecked;
+        }
+        self.report_conditions(entry, &pass, &stages, history.dns.condition())
+            .await;
         self.minors.finish_pass(&pass);
         let pins_changed = outcomes
             .iter()
@@ -216,8 +236,10 @@ impl Reconciler {
         entry: &ConfigEntry,
         pass: &ReconcilePass,
         stages: &[StageStatus],
+        dns_condition: Option<Condition>,
     ) {
         let mut conditions = self.fallback.conditions_for_fallbacks(entry);
+        conditions.extend(dns_condition);
         conditions.extend(volumes::missing_volume_conditions(
             entry.bundle.config.data_volumes(),
         ));

@@ -101,6 +101,10 @@ pub enum ConditionKind {
     TunnelPeerUnencrypted,
     /// Other nodes have tunnel keys, but no WireGuard session with this node.
     TunnelNoHandshake,
+    /// No pod of the built-in CoreDNS is ready.
+    DnsNotReady,
+    /// No pod of the built-in CoreDNS can be scheduled.
+    DnsUnschedulable,
     /// An action of a reconcile stage failed and will be retried.
     StageFailed,
 }
@@ -108,7 +112,7 @@ pub enum ConditionKind {
 impl ConditionKind {
     /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 47] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::DiskUnhealthy,
@@ -153,6 +157,8 @@ impl ConditionKind {
         Self::PodNetworkConflict,
         Self::TunnelPeerUnencrypted,
         Self::TunnelNoHandshake,
+        Self::DnsNotReady,
+        Self::DnsUnschedulable,
         Self::StageFailed,
     ];
 
@@ -204,6 +210,8 @@ impl ConditionKind {
             Self::PodNetworkConflict => "pod-network-conflict",
             Self::TunnelPeerUnencrypted => "tunnel-peer-unencrypted",
             Self::TunnelNoHandshake => "tunnel-no-handshake",
+            Self::DnsNotReady => "dns-not-ready",
+            Self::DnsUnschedulable => "dns-unschedulable",
             Self::StageFailed => "stage-failed",
         }
     }
@@ -333,6 +341,12 @@ impl ConditionKind {
             }
             Self::TunnelNoHandshake => {
                 "check that the other nodes are running, and that UDP port 51820 is open between the node IPs; see machinectl host network"
+            }
+            Self::DnsNotReady => {
+                "if CoreDNS is not just starting, see kubectl -n kube-system describe pods -l k8s-app=kube-dns"
+            }
+            Self::DnsUnschedulable => {
+                "add or uncordon a node that can run CoreDNS, or remove the taints that keep CoreDNS off the nodes"
             }
             Self::StageFailed => {
                 "the failed reconcile action is retried automatically; see machinectl events"

@@ -52,6 +52,7 @@ pub use client::{KubeClient, PatchType, percent_encode};
 pub use connector::{
     ApiServerConnector, ClientIdentity, TlsConfigError, client_tls_config, host_and_port,
 };
+pub use dns::ClusterDnsState;
 pub use error::KubeError;
 pub use kubeconfig::KubeconfigError;
 pub(crate) use objects::ObjectMeta;

@@ -9,7 +9,7 @@ use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::{ObservedNode, ObservedPeerNode};
 
 use crate::kube::access::cluster_access;
-use crate::kube::{ClusterAccess, KubeApi};
+use crate::kube::{ClusterAccess, ClusterDnsState, KubeApi};
 use crate::ledger::ConfigEntry;
 use crate::probe::{BackgroundProbe, with_probe_timeout};
 use crate::{Node, facts};
@@ -66,6 +66,12 @@ impl Node {
             .local_was_ready
             .store(is_ready, Ordering::Relaxed);
         ready
+    }
+
+    /// Checks whether any CoreDNS pod is ready. Only a control plane may list these pods.
+    pub async fn probe_cluster_dns(&self, entry: &ConfigEntry) -> Probe<ClusterDnsState> {
+        let access = self.default_cluster_access(entry);
+        with_probe_timeout(Box::pin(self.kube.probe_cluster_dns(&access))).await
     }
 
     /// Fetches this machine's Node.

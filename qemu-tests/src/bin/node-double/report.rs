@@ -312,17 +312,22 @@ impl Node {
 }
 
 /// Marks a pod with the label `played` as Ready once [`POD_START_DELAY`] has passed since its
-/// creation.
+/// creation. Keeps the pods of the CoreDNS DaemonSet Ready, because `apply` and `health` check them.
 async fn simulate_pod_start(proxy: &KubectlProxy, pod: &Value) -> anyhow::Result<()> {
     let value = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
-    if value("/metadata/labels/played").is_empty()
-        || value("/status/phase") != "Pending"
-        || !value("/metadata/deletionTimestamp").is_empty()
+    let is_due = if value("/metadata/labels/k8s-app") == "kube-dns"
+        && value("/metadata/ownerReferences/0/kind") == "DaemonSet"
     {
-        return Ok(());
-    }
-    let created: jiff::Timestamp = value("/metadata/creationTimestamp").parse()?;
-    if jiff::Timestamp::now() < created + POD_START_DELAY {
+        // The node controller marks a node's pods as not ready while the node is down.
+        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    } else if !value("/metadata/labels/played").is_empty() && value("/status/phase") == "Pending" {
+        let created: jiff::Timestamp = value("/metadata/creationTimestamp").parse()?;
+        jiff::Timestamp::now() >= created + POD_START_DELAY
+    } else {
+        false
+    };
+    if !is_due || !value("/metadata/deletionTimestamp").is_empty() {
         return Ok(());
     }
     let path = format!(
