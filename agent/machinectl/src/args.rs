@@ -102,6 +102,9 @@ pub struct GlobalArgs {
     /// Timeout for each request to a machine.
     #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
     pub request_timeout: Duration,
+    /// Print every state change while waiting, instead of only milestones and lasting problems.
+    #[arg(long, global = true)]
+    pub verbose: bool,
 }
 
 /// Output format.

@@ -52,6 +52,7 @@ use crate::failure::Failure;
 /// Runs the subcommand that the parsed command line selects.
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let common = &cli.common;
+    crate::wait::set_verbose_progress(common.verbose);
     match cli.command {
         Command::Diff(args) => Box::pin(apply::diff(common, args)).await,
         Command::Apply(args) => Box::pin(apply::apply(common, args)).await,

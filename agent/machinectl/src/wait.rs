@@ -1,10 +1,11 @@
-//! Waits for a machine to apply a config or become ready, and prints each state change to standard
-//! error.
+//! Waits for a machine to apply a config or become ready, and prints its progress to standard error.
 
 mod boots;
 mod deadline;
+mod dns;
 mod poll;
 mod progress;
+mod status_lines;
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, Versio
 
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
 pub use deadline::{OperationDeadline, OperationTimeout};
+pub use dns::until_cluster_dns_is_ready;
 pub use poll::PollOutcome;
-pub use progress::{ProgressPrinter, hide_in_progress_lines};
+pub use progress::{ProgressPrinter, hide_in_progress_lines, set_verbose_progress};
 
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
@@ -77,7 +79,10 @@ pub async fn until_goal_with_printer(
     let polling = poll_until_goal(session, target, goal, progress, &mut last);
     match tokio::time::timeout(timeout, polling).await {
         Ok(result) => result,
-        Err(_) => Err(timeout_failure(target, timeout, last)),
+        Err(_) => {
+            progress.print_withheld_problem("connection");
+            Err(timeout_failure(target, timeout, last))
+        }
     }
 }
 
@@ -105,7 +110,7 @@ async fn poll_until_goal(
         );
         match answer.await {
             Ok(status) => {
-                progress.print_if_changed("connection", "up");
+                progress.print_resolved("connection", "up");
                 progress.print_status_changes(&status);
                 ensure_fully_applied(target, goal, &status)?;
                 if let Some(reached) = check_goal(goal, &status) {
@@ -121,7 +126,7 @@ async fn poll_until_goal(
                     return Err(failure);
                 }
                 link = None;
-                progress.print_if_changed("connection", &failure.message);
+                progress.print_if_persistent("connection", &failure.message);
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;

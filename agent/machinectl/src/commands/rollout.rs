@@ -268,8 +268,9 @@ impl ControlPlaneClient {
                     progress.print_if_changed("step", &step);
                 }
                 for machine in &rollout.machines {
-                    progress.print_if_changed(
+                    progress.print_phase(
                         &machine.name,
+                        &machine.state,
                         &display::state_with_reason(&machine.state, &machine.message),
                     );
                 }

@@ -311,10 +311,11 @@ async fn stage_release(
         if let Some(why) = response.refused.first() {
             return Err(Failure::refused(format!("{target}: {why}")));
         }
-        // Print a line for each new step and for every 10 % of progress.
+        // Print a line for each new step, and at most one for every 10 % of progress.
         if response.step != last.step || response.percent / 10 != last.percent / 10 {
-            progress.print_if_changed(
+            progress.print_phase(
                 "upgrade",
+                &response.step,
                 &format!("{} %, {}", response.percent, response.step),
             );
         }
@@ -406,7 +407,7 @@ async fn wait_for_health_checks(
                 "" => format!("{} {}", system.running, system.state),
                 why => format!("{} {}: {why}", system.running, system.state),
             };
-            progress.print_if_changed("version", &state);
+            progress.print_phase("version", &system.state, &state);
             match OsUpgradeState::parse(&system.state) {
                 Some(OsUpgradeState::Kept) if system.running == version => return Ok(()),
                 // The agent reports this state before it reboots, while it still runs the failed version.

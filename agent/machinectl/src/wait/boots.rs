@@ -64,8 +64,10 @@ pub async fn until_rebooted(
                     down.set(true);
                     return Ok(());
                 }
-                Ok(_) => progress
-                    .print_if_changed("boot", "the machine has not gone down for its reboot yet"),
+                Ok(_) => progress.print_detail_if_changed(
+                    "boot",
+                    "the machine has not gone down for its reboot yet",
+                ),
                 Err(failure) if failure.kind == FailureKind::Usage => return Err(failure),
                 Err(failure) => {
                     // If only the agent restarted, it resumes the operation and numbers its events
@@ -74,7 +76,7 @@ pub async fn until_rebooted(
                     // A shutdown that interrupts a connection looks like a rejected certificate, so
                     // print the error only if the next poll fails too.
                     if down.replace(true) {
-                        progress.print_if_changed("connection", &failure.message);
+                        progress.print_if_persistent("connection", &failure.message);
                     } else {
                         progress.print_if_changed("boot", "the machine has stopped responding");
                     }
@@ -97,6 +99,7 @@ pub async fn until_rebooted(
             ));
         }
         None => {
+            progress.print_withheld_problem("connection");
             let message = format!(
                 "{target}: the machine did not come back from its reboot within {}",
                 time::format_duration(timeout.duration)
@@ -104,6 +107,7 @@ pub async fn until_rebooted(
             return Err(Failure::unreachable(message).with_next_step("check the machine's console"));
         }
     }
+    progress.forget_problem("connection");
     progress.print_if_changed("boot", "the machine has rebooted");
     Ok(deadline)
 }
@@ -154,7 +158,9 @@ pub async fn until_down_for_reset(
                         .stages
                         .iter()
                         .filter(|stage| stage.name == "order" && !stage.message.is_empty());
-                    stage.for_each(|stage| progress.print_if_changed("order", &stage.message));
+                    stage.for_each(|stage| {
+                        progress.print_phase("order", "in progress", &stage.message)
+                    });
                 }
                 // The machine is already back with a config from a seed or a URL.
                 Ok((status, None)) if status.order.is_none() && failed_polls > 0 => break,
