@@ -152,6 +152,7 @@ pub struct ApplyClusterArgs {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub wait_for_machines: Duration,
     /// Maximum time to wait for one machine to install, apply its config or become Ready, and for the gates before each reboot or reset.
+    /// Also limits the final wait for cluster DNS, which never exceeds 10 minutes.
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
     pub timeout: Duration,
     /// Maximum time to follow a rollout. The rollout continues in the cluster afterwards.

@@ -13,11 +13,14 @@ use super::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
 use super::{ManagedCluster, confirmation, report};
 use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
 use crate::failure::{Failure, FailureKind};
-use crate::wait::ProgressPrinter;
+use crate::wait::{self, ProgressPrinter};
 use crate::{command, files, output};
 
 /// The pause between two surveys while machines are unreachable.
 const SURVEY_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// How long `apply` waits for cluster DNS after its last step, unless `--timeout` is shorter.
+const DNS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The identity of a step across plans.
 type StepKey = (Action, Option<String>);
@@ -119,8 +122,23 @@ impl Run<'_> {
             (survey, plan) = self.survey_and_plan().await?;
             self.fail_if_blocked(&plan)?;
         }
+        let result = report::fail_if_machines_were_skipped(&survey, &plan);
+        if result.is_ok() && plan.is_running {
+            Box::pin(self.wait_for_cluster_dns(&survey)).await?;
+        }
         self.print_summary(&survey, &plan);
-        report::fail_if_machines_were_skipped(&survey, &plan)
+        result
+    }
+
+    /// Runs after all steps, because any step may be the one that DNS needs. Also runs if the plan is
+    /// empty, because an earlier run may have been interrupted during this wait.
+    async fn wait_for_cluster_dns(&self, survey: &Survey) -> Result<(), Failure> {
+        let cluster = &self.cluster;
+        let control_planes =
+            cluster.configured_targets(&survey.machines, |machine| machine.role.is_control_plane());
+        let timeout = self.args.timeout.min(DNS_TIMEOUT);
+        let progress = &mut ProgressPrinter::new(&cluster.file.definition.name);
+        wait::until_cluster_dns_is_ready(&cluster.session, &control_planes, timeout, progress).await
     }
 
     /// Surveys the cluster until every machine responds or `--wait-for-machines` has passed.
