@@ -45,5 +45,6 @@ func main() {
 		"prometheus", "errors", "log", "local", "dns64", "any", "loadbalance", "rewrite", "autopath", "acl", "cache",
 		"header", "minimal", "template", "hosts", "kubernetes", "file", "loop", "forward", "whoami", "view",
 	}
+	waitForAPIService()
 	coremain.Run()
 }

@@ -118,6 +118,10 @@ fn daemon_set(config: &MachineConfig) -> Value {
     // There is no memory limit: usage grows with the cluster, and an OOM kill would stop DNS for
     // the whole node.
     container["resources"] = json!({ "requests": { "cpu": "100m", "memory": "70Mi" } });
+    // A new node gets no workloads until this probe passes, so the probe runs every second. The
+    // threshold keeps the default tolerance of 30 seconds.
+    container["readinessProbe"]["periodSeconds"] = 1.into();
+    container["readinessProbe"]["failureThreshold"] = 30.into();
     let mut pod = pod(container);
     pod["priorityClassName"] = "system-node-critical".into();
     pod["tolerations"] = json!([{ "operator": "Exists" }]);
