@@ -1,6 +1,8 @@
 //! Replaces one component's extra settings (arguments, volumes, files and extra config) in a
 //! machine config.
 
+use serde_json::{Map, Value};
+
 use crate::machine::MachineConfig;
 use crate::types::{ComponentKind, ComponentSettings};
 
@@ -34,6 +36,21 @@ impl MachineConfig {
         self
     }
 
+    /// Returns this config with defaults for the `extraConfig` of kubelet, containerd and kube-proxy.
+    /// A value that the config sets is kept, even if it is `null`.
+    #[must_use]
+    pub fn with_extra_config_defaults(
+        mut self,
+        kubelet: &Value,
+        containerd: &Value,
+        kube_proxy: &Value,
+    ) -> Self {
+        fill_missing(&mut self.kubelet.extra_config, kubelet);
+        fill_missing(&mut self.containerd.extra_config, containerd);
+        fill_missing(&mut self.proxy.extra_config, kube_proxy);
+        self
+    }
+
     /// Returns the settings of a control plane component or etcd, or `None` for kubelet and
     /// containerd.
     fn component_mut(&mut self, component: ComponentKind) -> Option<&mut ComponentSettings> {
@@ -43,6 +60,14 @@ impl MachineConfig {
             ComponentKind::ApiServer => Some(&mut self.api_server),
             ComponentKind::ControllerManager => Some(&mut self.controller_manager),
             ComponentKind::Scheduler => Some(&mut self.scheduler),
+        }
+    }
+}
+
+fn fill_missing(settings: &mut Map<String, Value>, defaults: &Value) {
+    for (key, default) in defaults.as_object().into_iter().flatten() {
+        if let Value::Object(inner) = settings.entry(key).or_insert_with(|| default.clone()) {
+            fill_missing(inner, default);
         }
     }
 }

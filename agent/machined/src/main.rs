@@ -37,6 +37,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use machine_node::boot;
+use machine_node::host::container;
 use machine_node::provision::platform::PlatformEnvironment;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -78,12 +79,12 @@ fn main() -> ExitCode {
 }
 
 /// Returns the real locations of the DMI strings and the metadata. Tests on a host set
-/// `MACHINED_DMI_DIR`, which also withholds the vendors' addresses.
+/// `MACHINED_DMI_DIR`, which also withholds the vendors' addresses. A container machine never gets
+/// those addresses, because they would lead to its host's metadata.
 fn platform_environment() -> PlatformEnvironment {
     let test_dmi_dir = std::env::var_os("MACHINED_DMI_DIR").map(PathBuf::from);
     PlatformEnvironment {
-        vendor_addresses: test_dmi_dir
-            .is_none()
+        vendor_addresses: (test_dmi_dir.is_none() && !container::is_container())
             .then_some(vendor_addresses::VENDOR_ADDRESSES),
         dmi_dir: test_dmi_dir.unwrap_or_else(|| "/sys/class/dmi/id".into()),
         credentials_dir: std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from),

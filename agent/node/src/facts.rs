@@ -11,7 +11,7 @@ use machine_plan::facts::HostFacts;
 use machine_plan::network::address::choose_node_ip;
 
 use super::NodeError;
-use crate::host::cmdline;
+use crate::host::{cmdline, container};
 use crate::network::interfaces::{
     default_route_interfaces, host_interface_addresses, mtu, upstream_dns_servers,
 };
@@ -99,6 +99,7 @@ pub fn observe_host(config: &MachineConfig) -> HostFacts {
         kernel_arguments: cmdline::has_arguments_from_machine_config(),
         swap: crate::storage::swap::is_swap_active(),
         resolv_conf_stub: true,
+        container: container::is_container(),
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod boot_order;
 pub mod clock;
 pub mod cmdline;
 pub(crate) mod console;
+pub mod container;
 pub mod devices;
 pub(crate) mod firmware;
 pub mod hardware_watchdog;

@@ -60,6 +60,9 @@ pub struct HostFacts {
     /// Whether systemd-resolved is running. If so, `/etc/resolv.conf` points to its loopback stub
     /// resolver, which pods cannot reach.
     pub resolv_conf_stub: bool,
+    /// Whether the machine is a container in a user namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub container: bool,
 }
 
 /// The validated values that a cloud platform supplies. A machine that was configured before its
@@ -103,6 +106,7 @@ impl HostFacts {
             kernel_arguments: false,
             swap: false,
             resolv_conf_stub: true,
+            container: false,
         }
     }
 }

@@ -17,6 +17,7 @@ use std::time::SystemTime;
 use machine_config::ConfigBundle;
 use machine_config::cluster_file::redact_chart_records;
 use machine_node::extensions::ExtensionStore;
+use machine_node::host::container;
 use machine_node::ledger::{
     ActivationMode, ConfigEntry, ConfigSubmission, GenerationState, Ledger, RespondingPeers,
 };
@@ -57,6 +58,7 @@ pub(super) async fn validate_and_store_config(
     let (text, bundle) = document::parse_config(request.document).await?;
     let current = ledger.active_config();
     let old = current.as_ref().map(|current| &current.bundle);
+    container::check_config(&bundle.config).map_err(convert::config_conflict_status)?;
     check_disk_layout(current_layout(), &bundle.config).map_err(convert::config_conflict_status)?;
     check_nics_for_tang(&bundle.config).map_err(convert::config_conflict_status)?;
     if let Some(old) = old {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machine_plan::render::WATCHDOG_DROP_IN_FILE;
 
-use crate::host::programs;
+use crate::host::{container, programs};
 
 /// The systemd drop-in with which the initrd enables the watchdog for a trial boot.
 pub const TRIAL_DROP_IN: &str = "/run/systemd/system.conf.d/20-trial.conf";
@@ -40,7 +40,8 @@ pub async fn apply_configured_setting() -> anyhow::Result<()> {
 /// systemd's watchdog timeout.
 pub async fn enable_for_trial_boot() {
     // The initrd usually has the driver. A reload would then only delay the boot.
-    if has_watchdog_open(Path::new(SYSTEMD_FILE_DESCRIPTORS)) {
+    // A container machine's launcher limits the trial instead.
+    if has_watchdog_open(Path::new(SYSTEMD_FILE_DESCRIPTORS)) || container::is_container() {
         return;
     }
     let enable = async {

@@ -21,6 +21,7 @@ use machine_plan::storage::mirror::selection::choose_second_disk;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use crate::host::container;
 use crate::host::systemd::Systemd;
 use crate::host::tpm;
 use crate::ledger::{ConfigSubmission, Ledger};
@@ -67,8 +68,9 @@ fn missing_mirror(config: &MachineConfig) -> Option<&DiskSelector> {
 }
 
 /// Whether the machine must convert its disks before it can store this config as its first. Fails
-/// if the config does not suit a volume that a reset has kept.
+/// if the config does not suit a container machine, or a volume that a reset has kept.
 pub fn needs_conversion(config: &MachineConfig) -> Result<bool, ConfigConflict> {
+    container::check_config(config)?;
     check_encryption_is_kept(system_disks::current_layout(), config)?;
     let lacks_encryption =
         config.encrypts_disks() && !encryption::is_encrypted(SystemVolume::State);

@@ -15,9 +15,10 @@ use anyhow::{Context, ensure};
 use machine_config::MachineConfig;
 use machine_plan::provision::reset::{ExtraWipeTargets, StorageInventory};
 use machine_plan::render::ETCD_DATA_DIR;
-use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume};
+use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume, WIPE_REQUEST_FILE};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
+use crate::host::container;
 use crate::host::systemd::Systemd;
 use crate::provision::conversion;
 use crate::storage::disks::{self, SEED_DEVICE};
@@ -29,10 +30,6 @@ use crate::{durable, files};
 
 /// The file in which the agent passes the wipe request to [`run_reset_step`].
 const REQUEST_PATH: &str = "/run/machined/reset-order";
-
-/// The copy of the wipe request on the EFI system partition. It has no effect unless the state
-/// partition has been renamed.
-const RECORD_FILE: &str = "reset.json";
 
 /// The free space, in bytes, that the record needs on the EFI system partition.
 const MIN_FREE_BYTES: u64 = 256 << 10;
@@ -60,6 +57,7 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
     StorageInventory {
         disks,
         pod_volumes,
+        in_container: container::is_container(),
         has_seed: Path::new(SEED_DEVICE).exists(),
         state_partition: mirror_member.unwrap_or_else(|| {
             let partition = match EncryptedVolume::System(SystemVolume::State).unlock_record() {
@@ -108,6 +106,7 @@ pub async fn run_reset_step(step: ResetStep) -> anyhow::Result<()> {
             let name = SystemVolume::State.name();
             on_each_disk(async |one| rename_state_partition(&one.disk, name).await).await
         }
+        ResetStep::Wipe if container::is_container() => wipe::finish_wipe_of_container().await,
         // A mirrored machine runs the wipe when it starts its arrays, instead of this step.
         ResetStep::Wipe => {
             let disk = system_disks::booted_disk()?;
@@ -133,7 +132,7 @@ async fn write_record(disk: &SystemDisk) -> anyhow::Result<()> {
     let esp = MountedEsp::mount(&disk.esp).await?;
     // The request of an interrupted conversion would otherwise be carried out instead of the reset.
     conversion::erase_request(esp.mount_point())?;
-    durable::write_atomically(&esp.mount_point().join(RECORD_FILE), &request, 0o600)
+    durable::write_atomically(&esp.mount_point().join(WIPE_REQUEST_FILE), &request, 0o600)
         .context("cannot write the wipe request to the boot partition")
 }
 

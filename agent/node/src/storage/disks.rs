@@ -19,7 +19,7 @@ use machine_config::DiskSelector;
 use machine_plan::storage::disks::{DISK_IN_USE_REASON, Disk, DiskContents, DiskPartition};
 use serde::Deserialize;
 
-use crate::host::programs;
+use crate::host::{container, programs};
 
 use blank::{ZeroCheck, mark_unknown_data};
 pub(crate) use partition::{
@@ -148,6 +148,10 @@ fn read_mountinfo() -> anyhow::Result<String> {
 }
 
 async fn list_block_devices() -> anyhow::Result<Vec<BlockDevice>> {
+    // The only disks that a container machine could find are the host's.
+    if container::is_container() {
+        return Ok(Vec::new());
+    }
     let arguments = ["--json", "--bytes", "--output", COLUMNS];
     let mut devices = parse_lsblk(&programs::run("lsblk", &arguments, "", COMMAND_TIMEOUT).await?)?;
     for device in &mut devices {

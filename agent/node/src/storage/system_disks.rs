@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use machine_plan::storage::layout::{DiskLayout, SystemVolume};
 use machine_plan::storage::mirror::status::RaidMemberState;
 
+use crate::host::container;
 use crate::paths::{ENCRYPTION_RUNTIME_DIR, MIRROR_RUNTIME_DIR};
 use crate::storage::{disks, raid};
 
@@ -64,6 +65,13 @@ pub struct SystemDisk {
 /// Returns the system disks, of which there is at least one. Changes are made on the first disk and
 /// copied to the second, so a disk that is in sync comes first, and then the booted disk.
 pub fn list() -> anyhow::Result<Vec<SystemDisk>> {
+    if container::is_container() {
+        return Ok(vec![SystemDisk {
+            disk: container::disk_file(),
+            esp: container::esp_dir(),
+            state_member: None,
+        }]);
+    }
     if !current_layout().mirrored {
         return Ok(vec![SystemDisk {
             disk: booted_disk()?,

@@ -12,12 +12,9 @@ pub mod signers;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use machine_plan::upgrade::boot_entries::{self, BootEntry, BootEntryStatus};
+use machine_plan::upgrade::boot_entries::{self, BootEntry, BootEntryStatus, ENTRIES_DIR};
 
 use crate::durable;
-
-/// The directory of the boot entries, relative to the partition's root.
-const ENTRIES_DIR: &str = "loader/entries";
 
 /// The file name prefix of the entries that earlier releases wrote. The current boot loader ignores
 /// them.

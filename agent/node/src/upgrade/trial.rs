@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::health::snapshot::HealthSnapshot;
-use machine_plan::upgrade::boot_entries::{self, BootEntry, BootEntryStatus};
+use machine_plan::upgrade::boot_entries::{
+    self, BOOT_COUNT_PATH_VARIABLE, BootEntry, BootEntryStatus,
+};
 pub use machine_plan::upgrade::trial::TrialOutcome;
 use machine_plan::upgrade::trial::{TrialProgress, health_check_for_trial_boot};
 use serde::{Deserialize, Serialize};
@@ -33,10 +35,6 @@ use crate::time::now_ms;
 use crate::upgrade::boot_loader::partitions::BootPartitions;
 use crate::upgrade::{boot_loader, extension_boot};
 use crate::{boot, durable};
-
-/// The EFI variable with the path of the boot entry that the boot loader counted,
-/// `\loader\entries\NAME`, as defined by systemd's boot loader interface.
-const BOOT_COUNT_PATH_VARIABLE: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 /// How often the health checks run.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -89,6 +89,8 @@ pub struct StorageInventory {
     pub pod_volumes: Vec<String>,
     /// Whether a NoCloud seed is attached.
     pub has_seed: bool,
+    /// Whether the machine is a container, which has its own volumes and no disks.
+    pub in_container: bool,
 }
 
 /// The preview of a reset: what it wipes and keeps, and why it is refused, as lines for the
@@ -159,6 +161,7 @@ pub fn preview_reset(
             .push("etcd data and the machine's cluster membership".to_owned())
     }
     if system_disks.is_empty()
+        && !storage.in_container
         && (scope == WipeScope::Everything
             || !named.is_empty()
             || (preview.wipe.etcd && storage.etcd_disk.is_some()))

@@ -2,11 +2,13 @@
 
 pub mod takeover;
 
+mod container;
 mod imported_encryption;
 
 use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, minor_upgrade_problems};
 use machine_pki::CaKind;
 
+pub use self::container::check_works_in_container;
 use crate::render;
 use crate::storage::layout::DiskLayout;
 use crate::upgrade::minor_versions::{OsImageVersions, PinnedVersions};

@@ -182,6 +182,7 @@ impl DesiredState {
         token_expires: Option<SystemTime>,
         joined: Option<&EtcdMembershipRecord>,
     ) -> Self {
+        let config = &*render::config_for_host(config, facts);
         let hostname = config.hostname().to_string();
         let control_plane = config.role().is_control_plane();
         let node = config.role().is_kubernetes_node();

@@ -11,6 +11,10 @@ use crate::storage::disks::{Disk, DiskPartition};
 /// The GPT name of the state partition while a wipe is pending.
 pub const PENDING_WIPE_NAME: &str = "state-reset";
 
+/// The copy of the wipe request on the EFI system partition. It has no effect unless the state
+/// partition has been renamed.
+pub const WIPE_REQUEST_FILE: &str = "reset.json";
+
 /// The GPT name of the EFI system partition.
 pub const ESP_NAME: &str = "esp";
 

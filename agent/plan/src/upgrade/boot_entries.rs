@@ -19,6 +19,19 @@ pub const BOOT_TRIES: u32 = 3;
 /// at one digit: see [`BootEntry::file_name`].
 const MAX_BOOTS_WITH_RESET: u32 = 7;
 
+/// The directory of the boot entries, relative to the root of the EFI system partition.
+pub const ENTRIES_DIR: &str = "loader/entries";
+
+/// The EFI variable that identifies the partition from which the boot loader started, as defined by
+/// systemd's boot loader interface.
+pub const BOOT_PARTITION_EFI_VARIABLE: &str =
+    "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+
+/// The EFI variable with the path of the boot entry that the boot loader counted,
+/// `\loader\entries\NAME`, as defined by systemd's boot loader interface.
+pub const BOOT_COUNT_PATH_VARIABLE: &str =
+    "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+
 const ENTRY_PREFIX: &str = "machined-";
 const ENTRY_SUFFIX: &str = ".conf";
 
@@ -187,6 +200,22 @@ impl BootEntry {
                 }
             }
             status => status,
+        };
+        Self {
+            status,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the entry as the boot loader leaves it when it boots the entry.
+    #[must_use]
+    pub fn after_boot_attempt(&self) -> Self {
+        let status = match self.status {
+            BootEntryStatus::Good => BootEntryStatus::Good,
+            BootEntryStatus::Counted { left, done } => BootEntryStatus::Counted {
+                left: left.saturating_sub(1),
+                done: done.saturating_add(1),
+            },
         };
         Self {
             status,

@@ -9,6 +9,7 @@ use machined_proto::v1::HostCheck;
 
 use super::Subject;
 use super::transport::{ProbeError, exchange, probe_any_address};
+use crate::host::container;
 use crate::time::now_ms;
 
 /// The seconds from the NTP epoch, 1900, to the Unix epoch.
@@ -26,6 +27,9 @@ const REPAIR_STEP: &str = "repair the time server and allow UDP port 123 to it, 
 type Packet = [u8; 48];
 
 pub(super) async fn check_time_servers(config: &MachineConfig) -> Vec<HostCheck> {
+    if container::is_container() {
+        return vec![Subject::new("time", "").ok("a container machine uses its host's clock")];
+    }
     let mut servers = BTreeSet::from_iter(config.network().time_servers.clone());
     let networkd_state = std::fs::read_to_string("/run/systemd/netif/state").unwrap_or_default();
     // systemd-timesyncd prefers the configured servers to those from DHCP.

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use machine_plan::provision::reset::ExtraWipeTargets;
 use machine_plan::storage::disks::{Disk, DisplaySize};
-use machine_plan::storage::layout::{ESP_NAME, SystemVolume};
+use machine_plan::storage::layout::{ESP_NAME, SystemVolume, WIPE_REQUEST_FILE};
 use machine_plan::storage::mirror::superblock::{
     SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET, array_data_offset,
 };
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
 use super::not_wiped::SkippedDisks;
-use super::{RECORD_FILE, on_each_disk};
+use super::on_each_disk;
 use crate::host::cmdline;
 use crate::host::{firmware, programs};
 use crate::storage::disks::boot_block::clear_boot_block;
@@ -100,25 +100,14 @@ pub(crate) async fn run_pending_wipe(
             not_wiped.add_skipped_disk(format!("everything except the state partition was skipped, because the wipe request cannot be read: {error:#}"));
             ExtraWipeTargets::default()
         });
-    if let Err(error) = release::remove_other_versions().await {
-        log_progress(&format!(
-            "another OS version or old kernel arguments may remain on the disk: {error:#}"
-        ));
-    }
+    remove_other_versions().await;
     firmware::clear_boot_overrides();
     firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);
     let found = find_extra_disks(&wipe, &mut not_wiped).await;
     for step in plan_steps(volumes, outdated, &wipe, &found) {
         run_step(&step, wipe.quick, &mut not_wiped).await?;
     }
-    // The record has no effect now that the state partition has its normal name, so ignore errors.
-    let _ = on_each_disk(async |disk| {
-        let esp = MountedEsp::mount(&disk.esp).await?;
-        Ok(durable::remove_without_sync(
-            &esp.mount_point().join(RECORD_FILE),
-        )?)
-    })
-    .await;
+    remove_wipe_request().await;
     log_progress("done");
     if cmdline::has_arguments_from_machine_config() {
         log_progress("rebooting to drop the kernel arguments of the previous config");
@@ -127,11 +116,40 @@ pub(crate) async fn run_pending_wipe(
     Ok(())
 }
 
+/// Ends the reset of a container machine, whose launcher has already replaced the volumes.
+pub(super) async fn finish_wipe_of_container() -> anyhow::Result<()> {
+    remove_other_versions().await;
+    let name = SystemVolume::State.name();
+    on_each_disk(async |one| rename_state_partition(&one.disk, name).await).await?;
+    remove_wipe_request().await;
+    log_progress("done");
+    Ok(())
+}
+
+async fn remove_other_versions() {
+    if let Err(error) = release::remove_other_versions().await {
+        log_progress(&format!(
+            "another OS version or old kernel arguments may remain on the disk: {error:#}"
+        ));
+    }
+}
+
+async fn remove_wipe_request() {
+    // The record has no effect now that the state partition has its normal name, so ignore errors.
+    let _ = on_each_disk(async |disk| {
+        let esp = MountedEsp::mount(&disk.esp).await?;
+        Ok(durable::remove_without_sync(
+            &esp.mount_point().join(WIPE_REQUEST_FILE),
+        )?)
+    })
+    .await;
+}
+
 async fn read_wipe_request() -> anyhow::Result<ExtraWipeTargets> {
     let esp = MountedEsp::mount(&system_disks::primary()?.esp).await?;
     let read = || {
         anyhow::Ok(serde_json::from_slice(&std::fs::read(
-            esp.mount_point().join(RECORD_FILE),
+            esp.mount_point().join(WIPE_REQUEST_FILE),
         )?)?)
     };
     read().context("cannot read the wipe request from the boot partition")

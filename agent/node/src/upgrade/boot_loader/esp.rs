@@ -6,19 +6,17 @@ use std::path::{Path, PathBuf};
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
+pub use machine_plan::upgrade::boot_entries::BOOT_PARTITION_EFI_VARIABLE;
+pub use machine_plan::upgrade::kernel_image::usr_hash;
+use machine_plan::upgrade::kernel_image::{self, INSTALLED_IMAGE_DIR};
 use rustix::fs::ioctl_blksszget;
-use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
 
 use crate::host::firmware::read_variable;
-use crate::host::programs;
+use crate::host::{container, programs};
 use crate::storage::disks::parent_disk_in_sysfs;
 use crate::storage::system_disks;
-
-/// The EFI variable that identifies the partition from which the boot loader started, as defined by
-/// systemd's boot loader interface.
-pub const BOOT_PARTITION_EFI_VARIABLE: &str =
-    "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 const SECURE_BOOT_VARIABLE: &str = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
@@ -30,7 +28,7 @@ const SECOND_MOUNT_POINT: &str = "/run/machined/second-esp";
 
 /// The kernel image directories: the first for the installed image, which the boot loader finds
 /// automatically, and the second for upgrades.
-const KERNEL_IMAGE_DIRS: [&str; 2] = ["EFI/Linux", "EFI/machined"];
+const KERNEL_IMAGE_DIRS: [&str; 2] = [INSTALLED_IMAGE_DIR, "EFI/machined"];
 
 /// The directory in which the boot loader finds kernel images without a boot entry.
 pub const AUTO_DISCOVERED_KERNEL_DIR: &str = "EFI/Linux/";
@@ -43,9 +41,6 @@ const LOSETUP_TIMEOUT: Duration = Duration::from_secs(30);
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID
     .union(MountFlags::NODEV)
     .union(MountFlags::NOEXEC);
-
-/// The maximum length of a kernel image's command line, in bytes.
-const MAX_CMDLINE_BYTES: u32 = 8192;
 
 /// A mounted EFI system partition. It is unmounted on drop.
 pub struct MountedEsp {
@@ -67,6 +62,15 @@ impl MountedEsp {
     async fn mount_at(device: &Path, mount_point: &'static str) -> anyhow::Result<Self> {
         std::fs::create_dir_all(mount_point)
             .with_context(|| format!("cannot create directory {mount_point}"))?;
+        let mounted_esp = || Self {
+            device: device.to_owned(),
+            mount_point,
+        };
+        if container::is_container() {
+            mount_bind(device, mount_point)
+                .with_context(|| format!("cannot mount {}", device.display()))?;
+            return Ok(mounted_esp());
+        }
         let flags = MOUNT_FLAGS | MountFlags::SYNCHRONOUS;
         let loop_device = SmallSectorLoopDevice::attach_if_needed(device).await?;
         let source = loop_device
@@ -78,10 +82,7 @@ impl MountedEsp {
             loop_device.detach().await;
         }
         mounted.with_context(|| format!("cannot mount {}", device.display()))?;
-        Ok(Self {
-            device: device.to_owned(),
-            mount_point,
-        })
+        Ok(mounted_esp())
     }
 
     /// Runs `work` without synchronous writes, for copying large files. `work` must sync
@@ -90,6 +91,10 @@ impl MountedEsp {
         &self,
         work: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        // A container machine's ESP is a directory, whose writes are always buffered.
+        if container::is_container() {
+            return work();
+        }
         let remount = |flags| {
             mount_remount(self.mount_point, flags, "")
                 .with_context(|| format!("cannot remount {}", self.device.display()))
@@ -106,6 +111,9 @@ impl MountedEsp {
 
 /// Returns the partition names of each system disk.
 pub fn system_disk_partition_names() -> Vec<Vec<String>> {
+    if container::is_container() {
+        return vec![container::partition_names()];
+    }
     let names = |esp: &Path| {
         let disk = parent_disk_in_sysfs(esp);
         disk.map_or_else(Vec::new, |disk| {
@@ -234,39 +242,8 @@ pub fn find_kernel_image(root: &Path, usr: &str) -> anyhow::Result<KernelImage> 
         .context("the running system's kernel image is not on the boot partition")
 }
 
-/// Returns the dm-verity root hash of `/usr` from a kernel command line.
-pub fn usr_hash(arguments: &str) -> Option<&str> {
-    arguments
-        .split_whitespace()
-        .find_map(|word| word.strip_prefix("usrhash="))
-}
-
-/// Reads the `.cmdline` section of a PE executable.
-fn read_embedded_cmdline(image: &Path) -> anyhow::Result<String> {
-    let file = File::open(image)?;
-    let number = |at: u64| -> anyhow::Result<u32> {
-        let mut bytes = [0; 4];
-        file.read_exact_at(&mut bytes, at)?;
-        Ok(u32::from_le_bytes(bytes))
-    };
-    // The COFF header follows the 4-byte PE signature. It holds the number of sections and the size
-    // of the optional header, which precedes the section table.
-    let header = u64::from(number(0x3c)?) + 4;
-    let sections = number(header)? >> 16;
-    let first = header + 20 + u64::from(number(header + 16)? & 0xffff);
-    for index in 0..u64::from(sections) {
-        let at = first + index * 40;
-        let mut name = [0; 8];
-        file.read_exact_at(&mut name, at)?;
-        if &name == b".cmdline" {
-            let length = number(at + 8)?.min(MAX_CMDLINE_BYTES);
-            let mut text = vec![0; length as usize];
-            file.read_exact_at(&mut text, u64::from(number(at + 20)?))?;
-            let text = String::from_utf8(text)?;
-            return Ok(text.trim_end_matches('\0').trim().to_owned());
-        }
-    }
-    bail!("the kernel image has no .cmdline section")
+fn read_embedded_cmdline(image: &Path) -> std::io::Result<String> {
+    kernel_image::read_cmdline(File::open(image)?)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{StagingProgress, USR_PARTITION_PREFIX, inactive_version, report_progress};
 use crate::files;
 use crate::host::systemd::Systemd;
-use crate::host::{image, programs};
+use crate::host::{container, image, programs};
 use crate::ledger::{self, ConfigEntry, Ledger};
 use crate::paths;
 use crate::storage::disks::table;
@@ -122,8 +122,12 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
     std::fs::create_dir_all(MOUNT_POINT)
         .with_context(|| format!("cannot create directory {MOUNT_POINT}"))?;
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
-    mount(usr, MOUNT_POINT, c"erofs", flags, None)
-        .with_context(|| format!("cannot mount {}", usr.display()))?;
+    let mounted = if container::is_container() {
+        container::mount_usr(usr, MOUNT_POINT)
+    } else {
+        mount(usr, MOUNT_POINT, c"erofs", flags, None).map_err(Into::into)
+    };
+    mounted.with_context(|| format!("cannot mount {}", usr.display()))?;
     let at = |path: &str| format!("{MOUNT_POINT}/{path}");
     let problems = async {
         let kubernetes = match kubernetes {

@@ -7,7 +7,7 @@ use anyhow::Context;
 use machine_plan::upgrade::release::TargetPartition;
 
 use super::write::uuid_matches_root_hash;
-use crate::host::programs;
+use crate::host::{container, programs};
 use crate::storage::disks::table::{self, PartitionEntry};
 
 /// udev's own timeout for one event. Every change to the table makes udev reread all partitions of
@@ -102,6 +102,10 @@ impl InactivePartition {
         self.entry
             .set_name_and_uuid(&self.disk, name, Some(id))
             .await?;
+        // A container machine has no udev, and the agent reads its partition table directly.
+        if container::is_container() {
+            return Ok(());
+        }
         // Wait for udev, because the agent reads versions from udev and may be asked to boot this
         // version immediately.
         let node = self.entry.node.display().to_string();
