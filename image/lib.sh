@@ -201,7 +201,7 @@ images_in_use() {
     local record
     readlink -f "$cache_root"/current-image* || true
     for record in "${XDG_STATE_HOME:-$HOME/.local/state}"/{,machined-demo*/}machinectl/clusters/*/cluster.json; do
-        jq -r '.boots.image // empty' "$record" 2>/dev/null || true
+        jq -r '.boots.image // .containers.image // empty' "$record" 2>/dev/null || true
     done
 }
 

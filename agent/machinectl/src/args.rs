@@ -35,7 +35,10 @@ pub use apply::{
     GenSeedArgs, OptionalClusterFileArgs,
 };
 pub use apply_config::{ApplyArgs, ApplyModeArg};
-pub use cluster::{CreateClusterArgs, LocalClusterCommand, StartClusterArgs, VmHardware};
+pub use cluster::{
+    AddMachineArgs, BackendChoice, CreateClusterArgs, DEFAULT_VM_MEMORY_MIB, LocalClusterCommand,
+    StartClusterArgs, VmHardware,
+};
 pub use context::{AddContextArgs, ClientRole, ContextCommand};
 pub use etcd::{
     AlarmsAction, AlarmsArgs, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
@@ -330,7 +333,7 @@ pub enum Command {
     /// Manage contexts. A context holds a cluster's addresses and your client certificate.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Manage local clusters of QEMU virtual machines.
+    /// Manage local clusters of containers or QEMU virtual machines.
     #[command(subcommand)]
     Cluster(LocalClusterCommand),
     /// Print a shell completion script.

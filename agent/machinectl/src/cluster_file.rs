@@ -295,9 +295,16 @@ pub fn context_nodes_of(definition: &ClusterDefinition) -> Vec<ContextNode> {
     targets.map(|target| target.to_context_node()).collect()
 }
 
+/// Whether the directory belongs to a local cluster of virtual machines. Such a directory stands for
+/// its machine configs, as it did before it also had a cluster file.
+pub fn is_local_vm_cluster_dir(folder: &Path) -> bool {
+    folder.join("cluster.json").is_file() && folder.join("cp1.yaml").is_file()
+}
+
 /// Returns the cluster file in a directory, if the directory has one with the usual name.
 pub fn find_in_dir(folder: &Path) -> Option<PathBuf> {
-    let path = Some(folder.join("cluster.yaml")).filter(|path| path.is_file())?;
+    let path = Some(folder.join("cluster.yaml"));
+    let path = path.filter(|path| path.is_file() && !is_local_vm_cluster_dir(folder))?;
     let bytes = files::read_up_to_config_limit(&path).ok()?;
     machine_config::cluster_file::is_cluster_file(&bytes).then_some(path)
 }

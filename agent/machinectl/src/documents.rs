@@ -163,6 +163,9 @@ pub fn expand_dirs_to_yaml_files(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Fa
         found.retain(|file| {
             file.is_file() && kinds.contains(&file.extension().and_then(|kind| kind.to_str()))
         });
+        if cluster_file::is_local_vm_cluster_dir(&path) {
+            found.retain(|file| !file.ends_with("cluster.yaml"));
+        }
         if found.is_empty() {
             return Err(
                 Failure::usage(format!("{} contains no YAML files", path.display()))

@@ -8,6 +8,11 @@ use machinectl::failure::{Failure, FailureKind};
 use machinectl::{foreign_commands, key_redaction, name, session, typos};
 
 fn main() -> ExitCode {
+    if let [_, first, arguments @ ..] = command_line().as_slice()
+        && first == machine_container::HELPER_ARGUMENT
+    {
+        return machine_container::run_helper(arguments);
+    }
     let cli = match examples::parse_command_line(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {

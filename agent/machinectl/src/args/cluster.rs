@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueHint};
+use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use serde::{Deserialize, Serialize};
 
 use crate::args::OutputArgs;
@@ -10,8 +10,10 @@ use crate::args::OutputArgs;
 /// Subcommands of `machinectl cluster`.
 #[derive(Debug, Subcommand)]
 pub enum LocalClusterCommand {
-    /// Create a local cluster, and wait until all nodes are Ready.
+    /// Create a local cluster, and wait until all nodes are Ready and DNS works.
     Create(CreateClusterArgs),
+    /// Power on a new machine in a cluster of containers, and add the machine to the cluster file. `machinectl apply` then joins it.
+    Add(AddMachineArgs),
     /// Power off one or all machines of a local cluster, without a clean shutdown.
     Stop {
         /// Cluster name.
@@ -29,7 +31,7 @@ pub enum LocalClusterCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Delete a local cluster, with its virtual machines, disks, secrets and context.
+    /// Delete a local cluster, with its machines, disks, secrets and context.
     #[command(aliases = ["delete", "remove", "rm"])]
     Destroy {
         /// Cluster name.
@@ -50,6 +52,15 @@ pub struct CreateClusterArgs {
     /// Expected digest of the .tar.gz, as sha256:HEX. Required with a URL.
     #[arg(long, value_name = "DIGEST")]
     pub image_digest: Option<String>,
+    /// How the machines run.
+    #[arg(long, value_enum, default_value_t = BackendChoice::Qemu)]
+    pub backend: BackendChoice,
+    /// Let container machines reach the networks that this host reaches, so that pods can pull images. Needs slirp4netns.
+    #[arg(long)]
+    pub uplink: bool,
+    /// Only check that this host can run the cluster.
+    #[arg(long)]
+    pub dry_run: bool,
     /// Number of control planes. Prefer an odd number: two control planes lose quorum if either fails.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub control_planes: u8,
@@ -67,21 +78,49 @@ pub struct CreateClusterArgs {
     pub size: VmHardware,
 }
 
+/// The values of `--backend`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum BackendChoice {
+    /// QEMU virtual machines, which are slow without KVM.
+    Qemu,
+    /// Containers that use this host's kernel. Needs Linux and root.
+    Container,
+    /// Containers if KVM does not work and this host can run them, otherwise QEMU.
+    Auto,
+}
+
+/// Arguments of `machinectl cluster add`.
+#[derive(Debug, Args)]
+pub struct AddMachineArgs {
+    /// Cluster name.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// The new machine's hostname.
+    #[arg(value_name = "MACHINE")]
+    pub machine: String,
+    /// The new machine's role.
+    #[arg(long, default_value = "worker", value_parser = ["controlplane", "worker"])]
+    pub role: String,
+}
+
+/// The default of `--memory`.
+pub const DEFAULT_VM_MEMORY_MIB: u32 = 4096;
+
 /// The virtual hardware of each machine in a local cluster: memory, CPUs, disk and firmware.
 #[derive(Clone, Debug, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct VmHardware {
-    /// Memory per machine, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1024..))]
+    /// Memory per virtual machine, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = DEFAULT_VM_MEMORY_MIB, value_parser = clap::value_parser!(u32).range(1024..))]
     pub memory: u32,
-    /// CPUs per machine. [default: 2, or 1 without KVM]
+    /// CPUs per virtual machine. [default: 2, or 1 without KVM]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<u8>,
     /// Disk size per machine, in GiB. The disk image is sparse.
     #[arg(long, value_name = "GIB", default_value_t = 12, value_parser = clap::value_parser!(u16).range(8..))]
     pub disk: u16,
-    /// Boot the machines from their own disks through UEFI firmware, as servers do, so that they can be upgraded. By default QEMU
+    /// Boot virtual machines from their own disks through UEFI firmware, as servers do, so that they can be upgraded. By default QEMU
     /// loads the kernel directly. If swtpm is installed, each machine gets a TPM; without one, emulated machines boot minutes slower.
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -1,12 +1,18 @@
-//! Local clusters of QEMU virtual machines, for experiments and learning.
+//! Local clusters of containers or QEMU virtual machines, for experiments, learning and tests.
 //!
 //! All of a cluster's state is in one directory. It is written before any machine starts, so that
 //! `destroy` can clean up after an interrupted `create`.
 
+mod add;
+mod backend;
+mod choose_backend;
+mod cluster_file;
+mod container;
 mod create;
 mod emulator;
 mod forwarded;
 mod image;
+mod machine_files;
 mod manage;
 mod plan;
 mod probe;
@@ -26,6 +32,7 @@ use crate::failure::Failure;
 pub async fn run(global_args: &GlobalArgs, command: LocalClusterCommand) -> Result<(), Failure> {
     match command {
         LocalClusterCommand::Create(args) => create::create_or_resume(global_args, &args).await,
+        LocalClusterCommand::Add(args) => add::run(&args).await,
         LocalClusterCommand::Stop { name, machine } => {
             manage::power_off_machines(&name, machine.as_deref()).await
         }

@@ -1,5 +1,5 @@
-//! `machinectl cluster create`: boots QEMU machines from a node image, enrols and bootstraps them,
-//! and waits until the nodes are Ready.
+//! `machinectl cluster create`: boots machines from a node image, enrols and bootstraps them, and
+//! waits until the nodes are Ready and DNS works.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 use machine_pki::Secret;
 use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 
-use super::emulator::Emulator;
-use super::image::{self, NodeImageDirectory};
-use super::plan;
-use super::probe::{self, MeasuredVmSpeed};
-use super::setup::{self, LocalClusterStateAndConfigs};
-use super::state::{self, LocalCluster, VirtualMachine, VmBootSettings};
-use super::vm::{self, SharedVmOptions, VmFiles};
+use super::backend::{Backend, ExistingDisk};
+use super::machine_files::MachineFiles;
+use super::probe::MeasuredVmSpeed;
+use super::setup;
+use super::state::{self, LocalCluster, LocalMachine};
+use super::{choose_backend, cluster_file};
 use crate::args::CreateClusterArgs;
 use crate::args::GlobalArgs;
 use crate::command;
@@ -22,16 +21,13 @@ use crate::enrol;
 use crate::failure::{Failure, FailureKind};
 use crate::files::{self, FilePermissions};
 use crate::fleet;
-use crate::identity;
 use crate::kubeconfig;
 use crate::session::{self, Session};
 use crate::target::{self, Target};
 use crate::wait::{self, PollOutcome, ProgressPrinter, WaitGoal};
 
-/// The validity of a new virtual machine's enrolment bundle.
-pub(super) const ENROLMENT_BUNDLE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The pause between two requests to a machine that is still starting.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a machine may take from power-on until its API responds, on typical hardware.
 const ENROL_TIMEOUT_SECONDS: u64 = 60;
 /// How long a machine may take from accepting its config until it serves the machine API with its
@@ -39,6 +35,8 @@ const ENROL_TIMEOUT_SECONDS: u64 = 60;
 const API_READY_TIMEOUT_SECONDS: u64 = 120;
 /// How long each machine may take from the bootstrap request until its node is Ready.
 const NODE_READY_TIMEOUT_SECONDS: u64 = 300;
+/// How long CoreDNS may take after the last node is Ready.
+const DNS_TIMEOUT_SECONDS: u64 = 120;
 
 /// The state needed to bring up the machines of a local cluster.
 pub(super) struct LocalClusterStartContext<'a> {
@@ -57,6 +55,11 @@ pub(super) async fn create_or_resume(
     let started = Instant::now();
     let mut progress = ProgressPrinter::with_start_time(&args.name, started);
     let folder = &state::cluster_dir(&args.name)?;
+    if args.dry_run {
+        choose_backend::plan_cluster(args, &mut progress).await?;
+        crate::tell!("this host can run the cluster; nothing was created");
+        return Ok(());
+    }
     let _lock = setup::lock_cluster_creation(&args.name)?;
     let cluster_files = match setup::load_interrupted_setup(folder, args)? {
         Some(cluster_files) => {
@@ -66,16 +69,13 @@ pub(super) async fn create_or_resume(
             );
             cluster_files
         }
-        None => prepare_cluster(folder, args, &mut progress).await?,
+        None => {
+            let (state, version) = choose_backend::plan_cluster(args, &mut progress).await?;
+            setup::create_secrets_configs_and_context(state, args, &version, folder)?
+        }
     };
-    let boot_settings = cluster_files.state.boots.clone();
-    let boot_settings = boot_settings.ok_or_else(|| {
-        Failure::failed("the local cluster's state file does not record how to boot its machines")
-    })?;
-    let (image, speed) = (
-        &NodeImageDirectory::open(&boot_settings.image)?,
-        boot_settings.speed,
-    );
+    let backend = Backend::open(&cluster_files.state)?;
+    let speed = backend.speed();
     progress.print_if_changed("folder", &folder.display().to_string());
 
     // Slow responses are expected here, so the overall deadlines are longer than the timeout of a
@@ -90,120 +90,50 @@ pub(super) async fn create_or_resume(
         speed,
         started,
     };
-    let start = SharedVmOptions {
-        image,
-        speed,
-        size: &boot_settings.size,
-        shared_port: cluster.state.shared_port,
-    };
     // Without KVM, start one machine at a time. Emulated machines compete for CPU, and services
     // that start too slowly time out and restart, so this is faster overall.
     let machines = cluster.state.machines.as_slice();
     let batch_size = if speed.accelerated { machines.len() } else { 1 };
     for batch in machines.chunks(batch_size.max(1)) {
-        for machine in batch {
-            let vm_files = cluster.vm_files(machine);
-            if vm_files.running_pid().is_some() {
-                continue;
-            }
-            if !vm_files.has_disk_and_boot_files() {
-                let bundle = identity::issue_enrolment_bundle(
-                    &cluster_files.secrets,
-                    &machine.name,
-                    &[],
-                    ENROLMENT_BUNDLE_LIFETIME,
-                )?;
-                vm::create_disk_and_boot_files(&vm_files, &bundle, &start).await?;
-            }
-            vm::start(&vm_files, machine, &start).await?;
-            progress.print_if_changed(
-                &machine.name,
-                &format!(
-                    "virtual machine started; console log: {}",
-                    vm_files.console_log().display()
-                ),
-            );
+        let mut stopped: Vec<_> = batch.iter().collect();
+        stopped.retain(|machine| cluster.machine_files(machine).running_pid().is_none());
+        let started = backend.power_on(folder, &cluster.state, &stopped, ExistingDisk::Keep);
+        let started = progress.run_with_still_waiting_messages("the machines to start", started);
+        Box::pin(started)
+            .await
+            .map_err(|failure| cluster.with_cleanup_hint(failure))?;
+        for machine in stopped {
+            progress.print_if_changed(&machine.name, &backend.started_message(folder, machine));
         }
         cluster.bring_up(batch, &cluster_files.configs).await?;
     }
+    let mut control_planes = cluster.targets()?;
+    control_planes.truncate(args.control_planes.into());
+    let timeout = speed.scaled_timeout(DNS_TIMEOUT_SECONDS);
+    wait::until_cluster_dns_is_ready(&cluster.session, &control_planes, timeout, &mut progress)
+        .await
+        .map_err(|failure| cluster.with_cleanup_hint(failure))?;
     let path = cluster.write_kubeconfig().await?;
     progress.print_if_changed("cluster", "Ready");
     files::print_to_stdout(&command!(
         "export KUBECONFIG={}\nkubectl get nodes\nmachinectl status\n\
-         machinectl cluster destroy {}\n",
+         machinectl diff -f {}\nmachinectl cluster destroy {}\n",
         path,
+        cluster_file::path(folder).display(),
         args.name
     ))
 }
 
-/// Plans a new cluster, measures the host's speed, and writes the cluster's state, secrets and
-/// configs to `folder`.
-async fn prepare_cluster(
-    folder: &Path,
-    args: &CreateClusterArgs,
-    progress: &mut ProgressPrinter,
-) -> Result<LocalClusterStateAndConfigs, Failure> {
-    let image = image::fetch_and_unpack_if_needed(&args.image, args.image_digest.as_deref())?;
-    let image = NodeImageDirectory::open(&image)?;
-    if args.encrypt {
-        super::tpm::require_tpm(image.emulator).await?;
-    }
-    let version = image.select_kubernetes_version(args.kubernetes_version.as_deref())?;
-    let state = plan::new_local_cluster_state(args)?;
-    progress.print_if_changed(
-        "speed",
-        "booting a small test machine to measure this host's speed",
-    );
-    let probing = progress
-        .run_with_still_waiting_messages("the speed test", probe::measure_host_speed(&image));
-    let speed = probing.await?;
-    progress.print_if_changed("speed", &describe_speed(speed, image.emulator));
-    let state = LocalCluster {
-        boots: Some(VmBootSettings {
-            image: image.folder().to_owned(),
-            size: args.size.clone(),
-            speed,
-        }),
-        ..state
-    };
-    setup::create_secrets_configs_and_context(state, args, &version, speed, folder)
-}
-
-fn describe_speed(speed: MeasuredVmSpeed, emulator: Emulator) -> String {
-    let how = match emulator.accelerator {
-        Some(accelerator) if speed.accelerated => format!(
-            "the local cluster's virtual machines run with {} acceleration",
-            accelerator.name()
-        ),
-        Some(accelerator) => format!(
-            "{} is unavailable, so machines are emulated",
-            accelerator.name()
-        ),
-        None => format!(
-            "the image is for {}, which is not this host's architecture, so machines are emulated",
-            emulator.architecture
-        ),
-    };
-    format!(
-        "{how}; the local cluster's timeouts are {:.0} times as long as on typical hardware",
-        speed.factor
-    )
-}
-
 impl LocalClusterStartContext<'_> {
-    fn vm_files(&self, machine: &VirtualMachine) -> VmFiles {
-        VmFiles::new(self.folder, machine)
+    fn machine_files(&self, machine: &LocalMachine) -> MachineFiles {
+        MachineFiles::new(self.folder, machine)
     }
 
     fn targets(&self) -> Result<Vec<Target>, Failure> {
         target::resolve_targets(&[], &self.session.context.nodes)
     }
 
-    async fn bring_up(
-        &self,
-        machines: &[VirtualMachine],
-        configs: &[Secret],
-    ) -> Result<(), Failure> {
+    async fn bring_up(&self, machines: &[LocalMachine], configs: &[Secret]) -> Result<(), Failure> {
         let mut targets = self.targets()?;
         targets.retain(|target| machines.iter().any(|m| m.name == target.label()));
         let outcomes = fleet::run_concurrently(targets, |target| async move {
@@ -231,13 +161,18 @@ impl LocalClusterStartContext<'_> {
             done.map_err(|failure| self.with_console_log(machine, failure))
         })
         .await;
-        fleet::report_failures(outcomes).map_err(|failure| match failure.next {
-            Some(_) => failure,
-            None => failure.with_next_step(command!(
-                "the virtual machines were kept for debugging: inspect them with machinectl health, then remove them with machinectl cluster destroy {}",
-                self.state.name
-            )),
-        })
+        fleet::report_failures(outcomes).map_err(|failure| self.with_cleanup_hint(failure))
+    }
+
+    fn with_cleanup_hint(&self, failure: Failure) -> Failure {
+        if failure.next.is_some() {
+            return failure;
+        }
+        failure.with_next_step(command!(
+            "the machines were kept for debugging: inspect them with machinectl health, \
+             then remove them with machinectl cluster destroy {}",
+            self.state.name
+        ))
     }
 
     /// Enrols a machine that was just powered on, and waits until its node is Ready. The `first`
@@ -282,17 +217,12 @@ impl LocalClusterStartContext<'_> {
         let deadline = self.speed.scaled_timeout(ENROL_TIMEOUT_SECONDS);
         progress.print_if_changed(
             "enrolment",
-            "waiting for the virtual machine to boot and accept its config",
+            "waiting for the machine to boot and accept its config",
         );
         let attempt =
             async || self.retry_if_transient(target, deadline, "enrol", Box::pin(try_once()).await);
         let message = match progress
-            .poll_until_finished(
-                "the virtual machine to boot",
-                RETRY_DELAY,
-                deadline,
-                attempt,
-            )
+            .poll_until_finished("the machine to boot", RETRY_DELAY, deadline, attempt)
             .await?
         {
             Some(generation) => format!("config accepted as generation {generation}"),
@@ -336,7 +266,7 @@ impl LocalClusterStartContext<'_> {
     }
 
     /// Decides whether to repeat a request: only while the machine is unreachable or is switching
-    /// certificates, and its QEMU process is still running.
+    /// certificates, and is still powered on.
     fn retry_if_transient<T>(
         &self,
         target: &Target,
@@ -356,9 +286,9 @@ impl LocalClusterStartContext<'_> {
         };
         let mut machines = self.state.machines.iter();
         let machine = machines.find(|machine| machine.name == target.label());
-        if machine.is_some_and(|machine| self.vm_files(machine).running_pid().is_none()) {
+        if machine.is_some_and(|machine| self.machine_files(machine).running_pid().is_none()) {
             return PollOutcome::Finished(Err(Failure::failed(format!(
-                "{operation}: the QEMU process of machine {target} has exited"
+                "{operation}: machine {target} has powered off"
             ))));
         }
         failure.message = format!(
@@ -374,14 +304,14 @@ impl LocalClusterStartContext<'_> {
 
     /// Appends the last lines of the machine's console log to `failure`, because they usually show
     /// the cause.
-    fn with_console_log(&self, machine: &VirtualMachine, failure: Failure) -> Failure {
-        let vm_files = self.vm_files(machine);
+    fn with_console_log(&self, machine: &LocalMachine, failure: Failure) -> Failure {
+        let machine_files = self.machine_files(machine);
         Failure {
             message: format!(
                 "{}\n  last lines of {}:\n    {}",
                 failure.message,
-                vm_files.console_log().display(),
-                vm_files.console_tail(15)
+                machine_files.console_log().display(),
+                machine_files.console_tail(15)
             ),
             next: None,
             ..failure

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::state::{self, LocalCluster, VirtualMachine};
-use super::vm::{self, VmFiles};
+use super::machine_files::MachineFiles;
+use super::state::{self, LocalCluster, LocalMachine, SECRETS_FILE};
+use super::{backend, container};
 use crate::args::OutputArgs;
 use crate::command;
 use crate::failure::Failure;
@@ -35,13 +36,14 @@ pub(super) fn print_local_cluster_machines(output: OutputArgs) -> Result<(), Fai
         let machines = state.machines.iter().map(|machine| {
             json!({
                 "name": machine.name,
-                "running": VmFiles::new(folder, machine).running_pid().is_some(),
+                "running": MachineFiles::new(folder, machine).running_pid().is_some(),
                 "machineApi": format!("127.0.0.1:{}", machine.api_port),
                 "kubernetesApi": format!("127.0.0.1:{}", machine.kubernetes_port),
             })
         });
         json!({
             "name": state.name,
+            "backend": if state.containers.is_some() { "container" } else { "qemu" },
             "folder": folder,
             "machines": machines.collect::<Vec<_>>(),
         })
@@ -50,7 +52,7 @@ pub(super) fn print_local_cluster_machines(output: OutputArgs) -> Result<(), Fai
     output::print_result(output.format, &value, || {
         let rows = found.iter().flat_map(|(folder, state)| {
             state.machines.iter().map(move |machine| {
-                let running = VmFiles::new(folder, machine).running_pid().is_some();
+                let running = MachineFiles::new(folder, machine).running_pid().is_some();
                 vec![
                     state.name.clone(),
                     machine.name.clone(),
@@ -89,7 +91,7 @@ pub(super) fn load_cluster(name: &str) -> Result<(PathBuf, LocalCluster), Failur
 }
 
 /// Returns the cluster's machine with the given name, or an error that lists the valid names.
-fn find_machine<'a>(state: &'a LocalCluster, name: &str) -> Result<&'a VirtualMachine, Failure> {
+fn find_machine<'a>(state: &'a LocalCluster, name: &str) -> Result<&'a LocalMachine, Failure> {
     let found = state.machines.iter().find(|machine| machine.name == name);
     found.ok_or_else(|| {
         let names: Vec<_> = state.machines.iter().map(|m| m.name.as_str()).collect();
@@ -108,7 +110,7 @@ fn find_machine<'a>(state: &'a LocalCluster, name: &str) -> Result<&'a VirtualMa
 pub(super) fn select_machines<'a>(
     state: &'a LocalCluster,
     machine_name: Option<&str>,
-) -> Result<Vec<&'a VirtualMachine>, Failure> {
+) -> Result<Vec<&'a LocalMachine>, Failure> {
     match machine_name {
         Some(name) => Ok(vec![find_machine(state, name)?]),
         None => Ok(state.machines.iter().collect()),
@@ -122,15 +124,15 @@ pub(super) async fn power_off_machines(
 ) -> Result<(), Failure> {
     let (folder, state) = load_cluster(name)?;
     for machine in select_machines(&state, machine_name)? {
-        let vm_files = VmFiles::new(&folder, machine);
-        let message = match vm_files.running_pid() {
+        let machine_files = MachineFiles::new(&folder, machine);
+        let message = match machine_files.running_pid() {
             Some(_) => "powered off",
             None => "already powered off",
         };
-        vm::stop(&vm_files).await?;
+        backend::power_off(&machine_files).await?;
         crate::tell!("{}: {message}", machine.name);
     }
-    Ok(())
+    container::stop_unused_network(&folder, &state).await
 }
 
 /// Stops a local cluster's machines, and deletes its directory and its context.
@@ -144,23 +146,24 @@ pub(super) async fn destroy_local_cluster(name: &str) -> Result<(), Failure> {
     }
     // No machine is started before the state file is written. If the file is unreadable, the
     // machines are found by their files in the directory.
-    let all_vm_files = match LocalCluster::load(&folder) {
+    let all_machine_files = match LocalCluster::load(&folder) {
         Ok(state) => {
             let machines = state.machines.iter();
             machines
-                .map(|machine| VmFiles::new(&folder, machine))
+                .map(|machine| MachineFiles::new(&folder, machine))
                 .collect()
         }
         Err(failure) if state::has_state_file(&folder) => {
             crate::tell!("{failure}");
-            VmFiles::from_pid_files(&folder)
+            MachineFiles::from_pid_files(&folder)
         }
         Err(_) => Vec::new(),
     };
-    for vm_files in &all_vm_files {
-        vm::stop(vm_files).await?;
-        crate::tell!("{}: stopped", vm_files.name());
+    for machine_files in &all_machine_files {
+        backend::power_off(machine_files).await?;
+        crate::tell!("{}: stopped", machine_files.name());
     }
+    container::stop_network(&folder).await?;
     remove_context(name, &folder)?;
     std::fs::remove_dir_all(&folder).map_err(|error| {
         Failure::failed(format!(
@@ -176,7 +179,7 @@ pub(super) async fn destroy_local_cluster(name: &str) -> Result<(), Failure> {
 /// Removes the context only if it still has this cluster's CA, because another cluster may have
 /// taken the name.
 fn remove_context(name: &str, folder: &Path) -> Result<(), Failure> {
-    let Ok(secrets) = crate::documents::read_secrets(&folder.join("secrets.yaml")) else {
+    let Ok(secrets) = crate::documents::read_secrets(&folder.join(SECRETS_FILE)) else {
         return Ok(());
     };
     let mut contexts = session::load_contexts_for_update()?;

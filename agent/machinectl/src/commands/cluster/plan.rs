@@ -1,14 +1,15 @@
 //! Plans a local cluster: the names, ports and addresses of its machines, and their configs.
 
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 
 use machine_config::generate::{self, ClusterGenerationInput, NodeHostnameAndRole};
 use machine_config::{ClusterSecrets, KubernetesVersion, Role};
 use machine_pki::Secret;
 use serde_json::{Value, json};
 
+use super::container;
 use super::probe::MeasuredVmSpeed;
-use super::state::{LocalCluster, VirtualMachine};
+use super::state::{ContainerSettings, LocalCluster, LocalMachine};
 use crate::args::CreateClusterArgs;
 use crate::failure::Failure;
 use crate::files;
@@ -44,7 +45,9 @@ const LONG_LEASE_ARGS: &[(&str, &str)] = &[
 /// The VRRP advertisement interval for emulated machines, whose advertisements are sometimes late.
 const EMULATED_VRRP_INTERVAL_MS: u32 = 1000;
 /// The virtual IP of a local cluster with several control planes.
-const VIRTUAL_IP: &str = "198.51.100.10";
+pub(super) const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
+/// The last octet of the first machine's address.
+const FIRST_ADDRESS: usize = 11;
 
 /// Returns the machines' hostnames: control planes (`cp1`, …), then workers (`w1`, …).
 pub(super) fn machine_names(args: &CreateClusterArgs) -> impl Iterator<Item = String> {
@@ -53,69 +56,98 @@ pub(super) fn machine_names(args: &CreateClusterArgs) -> impl Iterator<Item = St
 }
 
 /// Builds the state of a new cluster, with an ID, free host ports and an address for each machine.
-pub(super) fn new_local_cluster_state(args: &CreateClusterArgs) -> Result<LocalCluster, Failure> {
-    let count = machine_names(args).count();
-    let shared = count > 1;
-    let ports = free_ports(2 * count + 1)?;
-    let (shared_port, rest) = ports.split_first().ok_or_else(no_free_port_error)?;
-    let mut machines = Vec::new();
-    for (index, (name, pair)) in machine_names(args).zip(rest.chunks_exact(2)).enumerate() {
-        let id = machine_pki::random_id().map_err(|error| {
-            Failure::failed(format!("cannot generate a random ID for the local cluster's virtual machine {name}: {error}"))
-        })?;
-        machines.push(VirtualMachine {
-            name,
-            api_port: pair[0],
-            kubernetes_port: pair[1],
-            id,
-            address: shared.then(|| format!("{SHARED_NETWORK_PREFIX}.{}", 11 + index)),
-        });
-    }
-    let shared_port = shared.then_some(*shared_port);
-    Ok(LocalCluster {
+/// `containers` is `None` for virtual machines.
+pub(super) fn new_local_cluster_state(
+    args: &CreateClusterArgs,
+    containers: Option<ContainerSettings>,
+) -> Result<LocalCluster, Failure> {
+    let needs_shared_port = match containers {
+        Some(_) => args.control_planes > 1,
+        None => machine_names(args).count() > 1,
+    };
+    let mut state = LocalCluster {
         name: args.name.clone(),
-        shared_port,
-        machines,
+        shared_port: None,
+        machines: Vec::new(),
         boots: None,
+        containers,
+    };
+    if needs_shared_port {
+        let [port] = free_ports(&state)?;
+        state.shared_port = Some(port);
+    }
+    for name in machine_names(args) {
+        state.machines.push(new_machine(&state, name)?);
+    }
+    Ok(state)
+}
+
+/// Returns a further machine for the cluster.
+pub(super) fn new_machine(state: &LocalCluster, name: String) -> Result<LocalMachine, Failure> {
+    let id = machine_pki::random_id().map_err(|error| {
+        Failure::failed(format!("cannot generate an ID for machine {name}: {error}"))
+    })?;
+    let [api_port, kubernetes_port] = free_ports(state)?;
+    let is_container = state.containers.is_some();
+    let octet = FIRST_ADDRESS + state.machines.len();
+    let first_host_id = is_container.then(|| container::free_host_ids(state, &id));
+    Ok(LocalMachine {
+        name,
+        api_port,
+        kubernetes_port,
+        address: (is_container || state.shared_port.is_some())
+            .then(|| format!("{SHARED_NETWORK_PREFIX}.{octet}")),
+        first_host_id: first_host_id.transpose()?,
+        id,
     })
 }
 
-fn no_free_port_error() -> Failure {
-    Failure::failed("cannot create the local cluster: this host has no free TCP port")
+/// Returns distinct TCP ports that are currently free, and that the cluster does not use yet.
+fn free_ports<const COUNT: usize>(state: &LocalCluster) -> Result<[u16; COUNT], Failure> {
+    let machines = state.machines.iter();
+    let used = machines.flat_map(|machine| [machine.api_port, machine.kubernetes_port]);
+    let used: Vec<_> = used.chain(state.shared_port).collect();
+    // All ports stay bound until the last is found, so the search ends.
+    let mut held = Vec::new();
+    let mut next_port = || loop {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let port = listener.local_addr()?.port();
+        held.push(listener);
+        if !used.contains(&port) {
+            return Ok(port);
+        }
+    };
+    let mut ports = [0; COUNT];
+    for port in &mut ports {
+        *port = next_port().map_err(|error| {
+            Failure::failed(format!(
+                "cannot find a free TCP port on this host for the local cluster: {}",
+                files::describe_io_error(&error)
+            ))
+        })?;
+    }
+    Ok(ports)
 }
 
-/// Returns `count` TCP ports that are currently free. All stay bound until the last is found, so
-/// they are distinct.
-fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
-    let held: Result<Vec<_>, _> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect();
-    let port_error = |error: std::io::Error| {
-        Failure::failed(format!(
-            "cannot find a free TCP port on this host for the local cluster: {}",
-            files::describe_io_error(&error)
-        ))
-    };
-    let held = held.map_err(port_error)?;
-    held.iter()
-        .map(|held| {
-            held.local_addr()
-                .map(|addr| addr.port())
-                .map_err(port_error)
-        })
-        .collect()
+/// Returns the value of `cluster.kubernetesVersion`: the minor version, unless the user named a
+/// version.
+pub(super) fn configured_version(args: &CreateClusterArgs, version: &str) -> String {
+    match (&args.kubernetes_version, version.parse()) {
+        (None, Ok(version)) => KubernetesVersion::to_minor_string(version),
+        _ => version.to_owned(),
+    }
 }
 
 /// Returns the context entries for the machines, with their forwarded API ports on localhost.
 pub(super) fn context_nodes(state: &LocalCluster) -> Vec<ContextNode> {
-    let node = |machine: &VirtualMachine| ContextNode {
+    let node = |machine: &LocalMachine| ContextNode {
         name: machine.name.clone(),
         address: format!("127.0.0.1:{}", machine.api_port),
     };
     state.machines.iter().map(node).collect()
 }
 
-/// Generates each machine's config, including its secrets, in the order of `state.machines`.
+/// Generates each virtual machine's config, including its secrets, in the order of `state.machines`.
 pub(super) fn generate_configs(
     state: &LocalCluster,
     secrets: &ClusterSecrets,
@@ -129,7 +161,7 @@ pub(super) fn generate_configs(
         .and_then(|first| first.address.as_deref());
     let control_planes = state.machines.iter();
     let control_planes = control_planes.take(usize::from(args.control_planes));
-    let virtual_ip = (args.control_planes > 1).then_some(VIRTUAL_IP);
+    let virtual_ip = (args.control_planes > 1).then(|| VIRTUAL_IP.to_string());
     let node_descriptions =
         state
             .machines
@@ -147,14 +179,14 @@ pub(super) fn generate_configs(
         name: state.name.clone(),
         endpoint: format!(
             "{}:6443",
-            virtual_ip.or(first).unwrap_or(SINGLE_NODE_ADDRESS)
+            virtual_ip
+                .as_deref()
+                .or(first)
+                .unwrap_or(SINGLE_NODE_ADDRESS)
         ),
         control_planes: control_planes.filter_map(|m| m.address.clone()).collect(),
-        virtual_ip: virtual_ip.map(str::to_owned),
-        kubernetes_version: match (&args.kubernetes_version, version.parse()) {
-            (None, Ok(version)) => KubernetesVersion::to_minor_string(version),
-            _ => version.to_owned(),
-        },
+        virtual_ip,
+        kubernetes_version: configured_version(args, version),
         nodes: node_descriptions.collect(),
         // This host reaches the APIs through forwarded ports on localhost.
         cert_sans: vec!["127.0.0.1".into()],
@@ -230,7 +262,7 @@ fn emulated_start_timeout(state: &LocalCluster, speed: MeasuredVmSpeed) -> Optio
 /// Adapts a generated config to this virtual machine: its NICs, disabled flags and longer timeouts.
 fn adapt_config(
     config: &str,
-    machine: &VirtualMachine,
+    machine: &LocalMachine,
     disabled_flags: &[(&str, &str)],
     start_timeout: Option<u64>,
 ) -> Result<String, Box<dyn std::error::Error>> {
@@ -275,16 +307,19 @@ fn adapt_config(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use crate::args::VmHardware;
+    use crate::args::{BackendChoice, VmHardware};
 
-    fn args(control_planes: u8, workers: u8) -> CreateClusterArgs {
+    pub(in super::super) fn args(control_planes: u8, workers: u8) -> CreateClusterArgs {
         CreateClusterArgs {
             control_planes,
             name: "local".into(),
             image: "image".into(),
             image_digest: None,
+            backend: BackendChoice::Qemu,
+            uplink: false,
+            dry_run: false,
             workers,
             kubernetes_version: None,
             encrypt: false,
@@ -328,7 +363,7 @@ mod tests {
         ] {
             let args = args(control_planes, workers);
             let count = usize::from(control_planes + workers);
-            let state = new_local_cluster_state(&args).unwrap();
+            let state = new_local_cluster_state(&args, None).unwrap();
             let speed = MeasuredVmSpeed {
                 accelerated,
                 factor: 1.0,

@@ -11,7 +11,7 @@ use machine_kvm::KvmFailureCache;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::emulator::Accelerator;
+use super::emulator::{Accelerator, Emulator};
 use super::image::NodeImageDirectory;
 use crate::failure::Failure;
 
@@ -32,6 +32,12 @@ pub(super) struct MeasuredVmSpeed {
 }
 
 impl MeasuredVmSpeed {
+    /// The speed of container machines, with a margin for a slow or busy host.
+    pub(super) const NATIVE: Self = Self {
+        accelerated: true,
+        factor: 2.0,
+    };
+
     /// Scales a timeout of `seconds` on typical hardware to this host's speed.
     pub(super) fn scaled_timeout(self, seconds: u64) -> Duration {
         Duration::from_secs(seconds).mul_f64(self.factor)
@@ -53,23 +59,30 @@ impl MeasuredVmSpeed {
     }
 }
 
+fn kvm_cache(emulator: Emulator) -> Option<KvmFailureCache> {
+    KvmFailureCache::for_qemu_binary(&emulator.binary())
+        .filter(|_| emulator.accelerator == Some(Accelerator::Kvm))
+}
+
+/// Whether the host has an accelerator that has not failed a test boot yet.
+pub(super) fn may_accelerate(emulator: Emulator) -> bool {
+    match emulator.accelerator {
+        Some(Accelerator::Kvm) => {
+            Path::new("/dev/kvm").exists()
+                && !kvm_cache(emulator).is_some_and(|cache| cache.is_known_broken())
+        }
+        Some(Accelerator::Hvf) => true,
+        None => false,
+    }
+}
+
 /// Measures the host's speed by booting only the image's kernel: with the host's accelerator if that
 /// works, otherwise emulated.
 pub(super) async fn measure_host_speed(
     image: &NodeImageDirectory,
 ) -> Result<MeasuredVmSpeed, Failure> {
     let emulator = image.emulator;
-    let kvm_cache = KvmFailureCache::for_qemu_binary(&emulator.binary())
-        .filter(|_| emulator.accelerator == Some(Accelerator::Kvm));
-    let kvm_known_broken = kvm_cache
-        .as_ref()
-        .is_some_and(KvmFailureCache::is_known_broken);
-    let may_accelerate = match emulator.accelerator {
-        Some(Accelerator::Kvm) => Path::new("/dev/kvm").exists() && !kvm_known_broken,
-        Some(Accelerator::Hvf) => true,
-        None => false,
-    };
-    if may_accelerate
+    if may_accelerate(emulator)
         && let Some(boot_time) =
             time_kernel_boot(image, true, machine_kvm::KVM_PROBE_TIMEOUT).await?
     {
@@ -77,7 +90,7 @@ pub(super) async fn measure_host_speed(
     }
     match time_kernel_boot(image, false, EMULATED_PROBE_TIMEOUT).await? {
         Some(boot_time) => {
-            if let Some(kvm_cache) = kvm_cache.filter(|_| !kvm_known_broken) {
+            if let Some(kvm_cache) = kvm_cache(emulator).filter(|cache| !cache.is_known_broken()) {
                 kvm_cache.record_failure(boot_time);
             }
             Ok(MeasuredVmSpeed::from_boot_time(false, boot_time))

@@ -8,10 +8,9 @@ use std::time::SystemTime;
 use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 
-use super::plan;
-use super::probe::MeasuredVmSpeed;
-use super::state::{self, LocalCluster};
-use crate::args::CreateClusterArgs;
+use super::state::{self, LocalCluster, SECRETS_FILE};
+use super::{cluster_file, plan};
+use crate::args::{BackendChoice, CreateClusterArgs};
 use crate::command;
 use crate::context::Context;
 use crate::documents;
@@ -21,13 +20,10 @@ use crate::identity::{self, ClientCertSpec};
 use crate::secrets_file::SecretsWrite;
 use crate::session;
 
-const SECRETS_FILE: &str = "secrets.yaml";
-
-/// Everything that is needed to bring up a local cluster: its state, secrets, machine configs and
-/// client context.
+/// Everything that is needed to bring up a local cluster: its state, machine configs and client
+/// context.
 pub(super) struct LocalClusterStateAndConfigs {
     pub(super) state: LocalCluster,
-    pub(super) secrets: ClusterSecrets,
     /// One config per machine, in the order of `state.machines`.
     pub(super) configs: Vec<Secret>,
     pub(super) context: Context,
@@ -47,13 +43,12 @@ pub(super) fn lock_cluster_creation(name: &str) -> Result<File, Failure> {
     })
 }
 
-/// Generates and writes a new cluster's secrets, machine configs and context. The state file is
-/// written first, so that `destroy` recognizes the directory.
+/// Generates and writes a new cluster's secrets, cluster file, machine configs and context. The state
+/// file is written first, so that `destroy` recognizes the directory.
 pub(super) fn create_secrets_configs_and_context(
     state: LocalCluster,
     args: &CreateClusterArgs,
     version: &str,
-    speed: MeasuredVmSpeed,
     folder: &Path,
 ) -> Result<LocalClusterStateAndConfigs, Failure> {
     let text = generate::generate_secrets_yaml(SystemTime::now()).map_err(|error| {
@@ -62,7 +57,22 @@ pub(super) fn create_secrets_configs_and_context(
     let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).map_err(|problems| {
         Failure::failed(format!("cannot parse the secrets that were just generated for the local cluster: {problems}"))
     })?;
-    let configs = plan::generate_configs(&state, &secrets, args, version, speed)?;
+    let (cluster_file, config_files) = match &state.boots {
+        Some(boots) => {
+            let configs = plan::generate_configs(&state, &secrets, args, version, boots.speed)?;
+            (
+                cluster_file::for_virtual_machines(&state, args, &configs),
+                configs,
+            )
+        }
+        None => {
+            let version = plan::configured_version(args, version);
+            (
+                cluster_file::for_containers(&state, args, &version),
+                Vec::new(),
+            )
+        }
+    };
     let mut contexts = session::load_contexts_for_update()?;
     let context = identity::new_context_with_client_cert(
         &args.name,
@@ -77,17 +87,23 @@ pub(super) fn create_secrets_configs_and_context(
     state.save(folder)?;
     let path = folder.join(SECRETS_FILE);
     SecretsWrite::plain(&path, &text)?.create()?;
-    for (machine, config) in state.machines.iter().zip(&configs) {
-        let path = folder.join(format!("{}.yaml", machine.name));
+    let path = cluster_file::path(folder);
+    files::write_atomically(&path, cluster_file.as_bytes(), FilePermissions::Owner)?;
+    for (machine, config) in state.machines.iter().zip(&config_files) {
+        let path = cluster_file::machine_config_path(folder, machine);
         files::write_atomically(&path, config.expose().as_bytes(), FilePermissions::Owner)?;
     }
     contexts.save()?;
     Ok(LocalClusterStateAndConfigs {
+        configs: read_configs(folder, &state)?,
         state,
-        secrets,
-        configs,
         context,
     })
+}
+
+fn read_configs(folder: &Path, state: &LocalCluster) -> Result<Vec<Secret>, Failure> {
+    let read = |machine| cluster_file::read_config(folder, machine).map(|(config, _)| config);
+    state.machines.iter().map(read).collect()
 }
 
 /// Loads the setup of a cluster whose creation was interrupted. Returns `None` if the cluster does
@@ -119,13 +135,19 @@ pub(super) fn load_interrupted_setup(
     };
     let state = LocalCluster::load(folder).map_err(unusable)?;
     let names = state.machines.iter().map(|machine| machine.name.clone());
-    let same_size = state
-        .boots
-        .as_ref()
-        .is_none_or(|boots| boots.size == args.size);
-    if !names.eq(plan::machine_names(args)) || !same_size {
+    let same_kind = match &state.containers {
+        Some(settings) => {
+            args.backend != BackendChoice::Qemu
+                && (settings.disk, settings.uplink) == (args.size.disk, args.uplink)
+        }
+        None => {
+            args.backend != BackendChoice::Container
+                && (state.boots.as_ref()).is_none_or(|boots| boots.size == args.size)
+        }
+    };
+    if !names.eq(plan::machine_names(args)) || !same_kind {
         let failure = Failure::usage(
-            "the interrupted command specified a different number or size of machines",
+            "the interrupted command specified another back end, or a different number or size of machines",
         );
         let next = format!(
             "repeat the original command to resume creating the local cluster, or remove the cluster with {destroy}"
@@ -133,15 +155,9 @@ pub(super) fn load_interrupted_setup(
         return Err(unusable(failure).with_next_step(next));
     }
     let secrets = documents::read_secrets(&folder.join(SECRETS_FILE)).map_err(unusable)?;
-    let config = |machine: &state::VirtualMachine| {
-        let path = folder.join(format!("{}.yaml", machine.name));
-        files::read_text(&path).map(Secret::new)
-    };
-    let configs: Result<Vec<_>, _> = state.machines.iter().map(config).collect();
     Ok(Some(LocalClusterStateAndConfigs {
-        configs: configs.map_err(unusable)?,
+        configs: read_configs(folder, &state).map_err(unusable)?,
         context: ensure_context(&state, &secrets)?,
-        secrets,
         state,
     }))
 }

@@ -4,21 +4,15 @@
 use std::path::Path;
 use std::time::Instant;
 
-use machine_pki::Secret;
-
-use super::create::{ENROLMENT_BUNDLE_LIFETIME, LocalClusterStartContext};
-use super::image::NodeImageDirectory;
-use super::manage;
-use super::probe::MeasuredVmSpeed;
-use super::state::{LocalCluster, VirtualMachine};
-use super::vm::{self, SharedVmOptions, VmFiles};
+use super::backend::{Backend, ExistingDisk};
+use super::create::LocalClusterStartContext;
+use super::machine_files::MachineFiles;
+use super::state::{LocalCluster, LocalMachine};
+use super::{cluster_file, manage};
 use crate::args::GlobalArgs;
 use crate::args::StartClusterArgs;
 use crate::command;
-use crate::documents;
 use crate::failure::Failure;
-use crate::files;
-use crate::identity;
 use crate::session::{self, Session};
 use crate::target;
 use crate::wait::ProgressPrinter;
@@ -28,7 +22,7 @@ use crate::wait::ProgressPrinter;
 pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Result<(), Failure> {
     let (folder, state) = manage::load_cluster(&args.name)?;
     let mut machines = manage::select_machines(&state, args.machine.as_deref())?;
-    machines.retain(|machine| VmFiles::new(&folder, machine).running_pid().is_none());
+    machines.retain(|machine| MachineFiles::new(&folder, machine).running_pid().is_none());
     if machines.is_empty() {
         let machine_name = args.machine.as_deref();
         let message = machine_name.map_or_else(
@@ -39,65 +33,48 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Re
         let stop = machine_name.map_or_else(|| stop.clone(), |name| command!("{stop} {}", name));
         return Err(Failure::usage(message).with_next_step(stop));
     }
-    let boot_settings = state.boots.clone().ok_or_else(|| {
-        Failure::usage(format!(
-            "local cluster {} was created by an older machinectl, which did not record how to boot its machines",
-            args.name
-        ))
-    })?;
-    let image = NodeImageDirectory::open(&boot_settings.image)?;
-    let start = SharedVmOptions {
-        image: &image,
-        speed: boot_settings.speed,
-        size: &boot_settings.size,
-        shared_port: state.shared_port,
+    let backend = Backend::open(&state)?;
+    let power_on = async |disk| {
+        backend.power_on(&folder, &state, &machines, disk).await?;
+        for machine in &machines {
+            crate::tell!(
+                "{}: {}",
+                machine.name,
+                backend.started_message(&folder, machine)
+            );
+        }
+        Ok(())
     };
-    for machine in machines {
-        let vm_files = VmFiles::new(&folder, machine);
-        if args.wipe {
-            let secrets = documents::read_secrets(&folder.join("secrets.yaml"))?;
-            let bundle = identity::issue_enrolment_bundle(
-                &secrets,
-                &machine.name,
-                &[],
-                ENROLMENT_BUNDLE_LIFETIME,
-            )?;
-            vm::create_disk_and_boot_files(&vm_files, &bundle, &start).await?;
+    match machines[..] {
+        [machine] if args.wipe => {
+            let wipe = power_on(ExistingDisk::Wipe);
+            enrol_again(global_args, &folder, &state, machine, &backend, wipe).await
         }
-        vm::start(&vm_files, machine, &start).await?;
-        let console = vm_files.console_log();
-        crate::tell!(
-            "{}: virtual machine started; console log: {}",
-            machine.name,
-            console.display()
-        );
-        if args.wipe {
-            enrol_again(global_args, &folder, &state, machine, boot_settings.speed).await?;
-        }
+        _ => power_on(ExistingDisk::Keep).await,
     }
-    Ok(())
 }
 
-/// Applies a wiped machine's stored config again, and waits until its node is Ready.
+/// Wipes a machine, applies its config again, and waits until its node is Ready. The machine is not
+/// wiped unless its config and the cluster's context can be read.
 async fn enrol_again(
     global_args: &GlobalArgs,
     folder: &Path,
     state: &LocalCluster,
-    machine: &VirtualMachine,
-    speed: MeasuredVmSpeed,
+    machine: &LocalMachine,
+    backend: &Backend,
+    wipe_and_power_on: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let path = folder.join(format!("{}.yaml", machine.name));
-    let config = Secret::new(files::read_text(&path)?);
+    let (config, source) = cluster_file::read_config(folder, machine)?;
     let contexts = session::load_contexts()?;
     let context = contexts.find(&state.name).cloned().ok_or_else(|| {
-        Failure::usage(format!("cannot enrol the wiped machine again: context {} does not exist", state.name))
+        Failure::usage(format!("cannot wipe and enrol the machine: context {} does not exist", state.name))
             .with_next_step("the cluster's context was removed: run machinectl cluster destroy, and create the cluster again")
     })?;
     let nodes = target::resolve_targets(&[], &context.nodes)?;
     let target = nodes.iter().find(|node| node.label() == machine.name);
     let target = target.ok_or_else(|| {
         Failure::usage(format!(
-            "cannot enrol the wiped machine again: context {} has no node named {}",
+            "cannot wipe and enrol the machine: context {} has no node named {}",
             state.name, machine.name
         ))
     })?;
@@ -106,9 +83,11 @@ async fn enrol_again(
         folder,
         state: state.clone(),
         session: Session::from_context(context, session::timeouts_from_args(global_args)),
-        speed,
+        speed: backend.speed(),
         started,
     };
+    wipe_and_power_on.await?;
+    crate::tell!("{}: using the config in {}", machine.name, source.display());
     // The cluster already exists, so the machine joins it instead of bootstrapping.
     let mut progress = ProgressPrinter::with_start_time(&machine.name, started);
     cluster

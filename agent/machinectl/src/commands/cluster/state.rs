@@ -17,14 +17,30 @@ use crate::files::{self, FilePermissions};
 pub(super) struct LocalCluster {
     /// The name of the cluster and of its context.
     pub(super) name: String,
-    /// The loopback port that carries the network between the machines. `None` for a single
-    /// machine.
+    /// For virtual machines, the loopback port that carries the network between them. For containers,
+    /// the port that is forwarded to the virtual IP. `None` if the cluster has no such network or IP.
     pub(super) shared_port: Option<u16>,
     /// The cluster's machines. The first one bootstraps the cluster.
-    pub(super) machines: Vec<VirtualMachine>,
-    /// The settings for booting the machines. `None` if an older machinectl created the cluster.
+    pub(super) machines: Vec<LocalMachine>,
+    /// The settings for booting virtual machines. `None` for containers, and if an older machinectl
+    /// created the cluster.
     #[serde(default)]
     pub(super) boots: Option<VmBootSettings>,
+    /// The settings for starting container machines. `None` for virtual machines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) containers: Option<ContainerSettings>,
+}
+
+/// The settings that all machines in a cluster of containers share.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct ContainerSettings {
+    /// The directory of the node image, from which new and wiped machines are installed.
+    pub(super) image: PathBuf,
+    /// The size of each machine's state volume, in GiB.
+    pub(super) disk: u16,
+    /// Whether the machines can reach the networks that this host reaches.
+    pub(super) uplink: bool,
 }
 
 /// The image, hardware and acceleration with which a local cluster's machines are booted.
@@ -39,10 +55,10 @@ pub(super) struct VmBootSettings {
     pub(super) speed: MeasuredVmSpeed,
 }
 
-/// The stored description of one virtual machine in a local cluster.
+/// The stored description of one machine in a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct VirtualMachine {
+pub(super) struct LocalMachine {
     /// The machine's hostname, which is also its node name.
     pub(super) name: String,
     /// The port on this host that is forwarded to the machine API.
@@ -51,9 +67,12 @@ pub(super) struct VirtualMachine {
     pub(super) kubernetes_port: u16,
     /// A random ID of 16 bytes in hex, from which the machine's UUID and MAC addresses are derived.
     pub(super) id: String,
-    /// The machine's IP address on the network between the machines. `None` in a single-machine
-    /// cluster.
+    /// The machine's IP address on the network between the machines. `None` for a cluster's only
+    /// virtual machine.
     pub(super) address: Option<String>,
+    /// The host's user and group ID of a container machine's root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) first_host_id: Option<u32>,
 }
 
 /// Returns the directory that contains all local clusters.
@@ -74,6 +93,9 @@ pub(super) fn cluster_dir(name: &str) -> Result<PathBuf, Failure> {
 }
 
 const STATE_FILE: &str = "cluster.json";
+
+/// The file in a cluster's directory with the cluster's secrets.
+pub(super) const SECRETS_FILE: &str = "secrets.yaml";
 
 /// A cluster's directory, and the result of loading its state file.
 type ClusterEntry = (PathBuf, Result<LocalCluster, Failure>);
@@ -122,7 +144,7 @@ impl LocalCluster {
     }
 }
 
-impl VirtualMachine {
+impl LocalMachine {
     /// Formats the machine's ID as a version 4 UUID, for its DMI data.
     pub(super) fn uuid(&self) -> String {
         let id = format!("{:0<32}", self.id);
@@ -147,13 +169,14 @@ impl VirtualMachine {
 mod tests {
     use super::*;
 
-    fn machine() -> VirtualMachine {
-        VirtualMachine {
+    fn machine() -> LocalMachine {
+        LocalMachine {
             name: "cp1".into(),
             api_port: 1,
             kubernetes_port: 2,
             id: "00112233445566778899aabbccddeeff".into(),
             address: None,
+            first_host_id: None,
         }
     }
 
@@ -178,6 +201,7 @@ mod tests {
             shared_port: Some(3),
             machines: vec![machine()],
             boots: None,
+            containers: None,
         };
         state.save(dir.path()).unwrap();
         assert_eq!(LocalCluster::load(dir.path()).unwrap(), state);

@@ -2,97 +2,31 @@
 //! `machinectl`.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use machine_config::Architecture;
 use machine_pki::Secret;
-use rustix::process::Pid;
 use tokio::process::Command;
 
 use super::emulator::{Emulator, UefiFirmware};
 use super::image::NodeImageDirectory;
+use super::machine_files::MachineFiles;
 use super::probe::MeasuredVmSpeed;
 use super::process;
-use super::state::VirtualMachine;
+use super::state::LocalMachine;
 use super::tpm::EmulatedTpm;
 use crate::args::VmHardware;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 
-/// The paths of one virtual machine's files, such as its disk, PID file and console log.
-#[derive(Clone, Debug)]
-pub(super) struct VmFiles {
-    folder: PathBuf,
-    name: String,
+fn tpm(machine_files: &MachineFiles) -> EmulatedTpm<'_> {
+    EmulatedTpm::new(machine_files.folder(), machine_files.name())
 }
 
-impl VmFiles {
-    /// Returns the file paths of `machine` in its cluster's directory.
-    pub(super) fn new(folder: &Path, machine: &VirtualMachine) -> Self {
-        Self {
-            folder: folder.to_owned(),
-            name: machine.name.clone(),
-        }
-    }
-
-    /// Finds every machine that has been started in the cluster directory `folder`, by its PID
-    /// file.
-    pub(super) fn from_pid_files(folder: &Path) -> Vec<Self> {
-        let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
-        let names = files.filter_map(|file| {
-            let name = file.file_name();
-            Some(name.to_str()?.strip_suffix(".pid")?.to_owned())
-        });
-        let folder = folder.to_owned();
-        let vm_files = |name| Self {
-            folder: folder.clone(),
-            name,
-        };
-        names.map(vm_files).collect()
-    }
-
-    /// Returns the machine's name.
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn file(&self, kind: &str) -> PathBuf {
-        self.folder.join(format!("{}.{kind}", self.name))
-    }
-
-    /// Whether [`create_disk_and_boot_files`] has completed for this machine, so that its disk must
-    /// be kept.
-    pub(super) fn has_disk_and_boot_files(&self) -> bool {
-        self.file("smbios").is_file()
-    }
-
-    /// Returns the path of the machine's serial console log.
-    pub(super) fn console_log(&self) -> PathBuf {
-        self.file("console.log")
-    }
-
-    /// Returns the last `count` lines of the console log, indented and without control characters.
-    pub(super) fn console_tail(&self, count: usize) -> String {
-        let text = std::fs::read(self.console_log()).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let lines: Vec<&str> = text.lines().collect();
-        let from = lines.len().saturating_sub(count);
-        let plain = |line: &&str| line.chars().filter(|c| !c.is_control()).collect::<String>();
-        lines[from..]
-            .iter()
-            .map(plain)
-            .collect::<Vec<_>>()
-            .join("\n    ")
-    }
-
-    /// Returns the PID of the machine's QEMU process, if it is still running.
-    pub(super) fn running_pid(&self) -> Option<Pid> {
-        process::running_pid_from_file(&self.file("pid"))
-    }
-
-    fn tpm(&self) -> EmulatedTpm<'_> {
-        EmulatedTpm::new(&self.folder, &self.name)
-    }
+/// Whether [`create_disk_and_boot_files`] has completed for this machine, so that its disk must be
+/// kept.
+pub(super) fn has_disk_and_boot_files(machine_files: &MachineFiles) -> bool {
+    machine_files.file("smbios").is_file()
 }
 
 async fn run_to_success(
@@ -125,11 +59,11 @@ pub(super) struct SharedVmOptions<'a> {
 
 /// Creates a machine's disk, UEFI variables and enrolment credential, replacing any existing ones.
 pub(super) async fn create_disk_and_boot_files(
-    vm_files: &VmFiles,
+    machine_files: &MachineFiles,
     bundle: &Secret,
     options: &SharedVmOptions<'_>,
 ) -> Result<(), Failure> {
-    let disk = vm_files.file("qcow2");
+    let disk = machine_files.file("qcow2");
     let mut command = Command::new("qemu-img");
     command.args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b"]);
     command
@@ -145,8 +79,12 @@ pub(super) async fn create_disk_and_boot_files(
                 files::describe_io_error(&error)
             ))
         })?;
-        files::write_atomically(&vm_files.file("vars"), &template, FilePermissions::Owner)?;
-        vm_files.tpm().erase().await?;
+        files::write_atomically(
+            &machine_files.file("vars"),
+            &template,
+            FilePermissions::Owner,
+        )?;
+        tpm(machine_files).erase().await?;
     }
 
     // Pass the credential in a file, because every user can see command lines.
@@ -155,7 +93,7 @@ pub(super) async fn create_disk_and_boot_files(
         "io.systemd.credential.binary:machined.enrolment={encoded}"
     ));
     files::write_atomically(
-        &vm_files.file("smbios"),
+        &machine_files.file("smbios"),
         credential.expose().as_bytes(),
         FilePermissions::Owner,
     )
@@ -163,28 +101,28 @@ pub(super) async fn create_disk_and_boot_files(
 
 /// Starts the machine's QEMU process in the background.
 pub(super) async fn start(
-    vm_files: &VmFiles,
-    machine: &VirtualMachine,
+    machine_files: &MachineFiles,
+    machine: &LocalMachine,
     options: &SharedVmOptions<'_>,
 ) -> Result<(), Failure> {
     let emulator = options.image.emulator;
     let binary = emulator.binary();
     let mut command = Command::new(&binary);
     // A socket path is limited to 107 bytes, so use paths relative to the cluster's directory.
-    command.current_dir(&vm_files.folder);
+    command.current_dir(machine_files.folder());
     // On macOS, the Objective-C runtime can abort QEMU after the fork of `-daemonize`.
     command.env("OBJC_DISABLE_INITIALIZE_FORK_SAFETY", "YES");
-    command.args(machine_arguments(vm_files, machine, options));
-    command.args(boot_arguments(vm_files, options, || {
+    command.args(machine_arguments(machine_files, machine, options));
+    command.args(boot_arguments(machine_files, options, || {
         emulator.find_firmware()
     })?);
     if options.size.firmware && emulator.supports_tpm() {
-        command.args(vm_files.tpm().start().await?);
+        command.args(tpm(machine_files).start().await?);
     }
     let started = run_to_success(command, &binary, emulator).await;
     if started.is_err() {
         // swtpm exits when QEMU disconnects, but this QEMU may never have connected.
-        vm_files.tpm().stop().await?;
+        tpm(machine_files).stop().await?;
     }
     started
 }
@@ -232,8 +170,8 @@ fn clock_unit_credential(speed: MeasuredVmSpeed) -> Option<String> {
 }
 
 fn machine_arguments(
-    vm_files: &VmFiles,
-    machine: &VirtualMachine,
+    machine_files: &MachineFiles,
+    machine: &LocalMachine,
     options: &SharedVmOptions<'_>,
 ) -> Vec<OsString> {
     let (size, emulator) = (options.size, options.image.emulator);
@@ -248,7 +186,7 @@ fn machine_arguments(
         "-no-user-config".into(),
         "-daemonize".into(),
         "-pidfile".into(),
-        vm_files.file("pid").into(),
+        machine_files.file("pid").into(),
         "-name".into(),
         machine.name.clone().into(),
         "-uuid".into(),
@@ -265,19 +203,19 @@ fn machine_arguments(
         "-display".into(),
         "none".into(),
         "-serial".into(),
-        option_with_path("file:", &vm_files.console_log(), ""),
+        option_with_path("file:", &machine_files.console_log(), ""),
         "-qmp".into(),
         format!("unix:{}.qmp,server=on,wait=off", machine.name).into(),
         "-drive".into(),
         option_with_path(
             "if=virtio,format=qcow2,discard=unmap,file=",
-            &vm_files.file("qcow2"),
+            &machine_files.file("qcow2"),
             "",
         ),
         "-device".into(),
         "virtio-rng-pci".into(),
         "-smbios".into(),
-        option_with_path("type=11,path=", &vm_files.file("smbios"), ""),
+        option_with_path("type=11,path=", &machine_files.file("smbios"), ""),
         "-netdev".into(),
         forward.into(),
         "-device".into(),
@@ -307,7 +245,7 @@ fn machine_arguments(
 /// Returns QEMU's boot arguments: either a direct kernel boot, or UEFI firmware that boots from the
 /// disk.
 fn boot_arguments(
-    vm_files: &VmFiles,
+    machine_files: &MachineFiles,
     options: &SharedVmOptions<'_>,
     find_firmware: impl FnOnce() -> Result<UefiFirmware, Failure>,
 ) -> Result<Vec<OsString>, Failure> {
@@ -330,7 +268,7 @@ fn boot_arguments(
             "-drive".into(),
             option_with_path(
                 "if=pflash,format=raw,unit=1,file=",
-                &vm_files.file("vars"),
+                &machine_files.file("vars"),
                 "",
             ),
             "-smbios".into(),
@@ -350,9 +288,9 @@ fn boot_arguments(
 }
 
 /// Stops a machine's QEMU and swtpm processes, if they are running.
-pub(super) async fn stop(vm_files: &VmFiles) -> Result<(), Failure> {
-    process::stop_by_pid_file(&vm_files.file("pid"), &vm_files.name).await?;
-    vm_files.tpm().stop().await
+pub(super) async fn stop(machine_files: &MachineFiles) -> Result<(), Failure> {
+    process::stop_by_pid_file(&machine_files.file("pid"), machine_files.name()).await?;
+    tpm(machine_files).stop().await
 }
 
 #[cfg(test)]
@@ -383,21 +321,22 @@ mod tests {
             },
             shared_port: None,
         };
-        let machine = VirtualMachine {
+        let machine = LocalMachine {
             name: "cp1".into(),
             api_port: 1,
             kubernetes_port: 2,
             id: "00".into(),
             address: None,
+            first_host_id: None,
         };
-        let vm_files = VmFiles::new(Path::new("/cluster"), &machine);
+        let machine_files = MachineFiles::new(Path::new("/cluster"), &machine);
         let installed = UefiFirmware {
             code: "/code.fd",
             variables: "/vars.fd",
         };
         let mut words = vec![OsString::from(emulator.binary())];
-        words.extend(machine_arguments(&vm_files, &machine, &options));
-        words.extend(boot_arguments(&vm_files, &options, || Ok(installed)).unwrap());
+        words.extend(machine_arguments(&machine_files, &machine, &options));
+        words.extend(boot_arguments(&machine_files, &options, || Ok(installed)).unwrap());
         words.join(" ".as_ref()).into_string().unwrap()
     }
 
