@@ -31,14 +31,16 @@ export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", "1")
 default:
     @just --list --unsorted
 
-# Boots one VM, bootstraps a cluster on it, and shows the node and its pods.
+# Creates a one-node cluster, and shows the node and its pods. MACHINE is vm or container; by default, a container unless KVM works.
 [group('try')]
-demo: preflight setup
-    @.ci/phases.py binaries image qemu demo-cluster
+demo $MACHINE="auto": preflight setup
+    @[[ $MACHINE =~ ^(auto|vm|container)$ ]] || { echo "demo: the argument must be vm or container, not '$MACHINE'" >&2; exit 2; }
+    @.ci/phases.py binaries image $([ "$MACHINE" = container ] || echo qemu) demo-cluster -- "${MACHINE/vm/qemu}"
 
-# Boots three control planes and a worker, replaces a lost machine and recovers a lost quorum. Up to an hour without KVM.
+# Creates three control planes and a worker as containers, replaces a lost machine and recovers a lost quorum. ARGS go to `cluster create`.
 [group('try')]
 demo-ha *args: native image qemu
+    @.ci/setup containers
     image/programs.sh image/demo-ha.sh "{{ cache }}/current-image" {{ quote(bin) }}/machinectl {{ args }}
 
 [private]
@@ -50,18 +52,19 @@ native:
     @[ -z "{{ cross }}" ] || { echo "this recipe runs programs on this host: unset ARCH. To test the arm64 image, run: just e2e arm64" >&2; exit 2; }
 
 [private]
-demo-cluster:
-    image/programs.sh image/demo.sh "{{ cache }}/current-image" target/{{ profile }}/machinectl
+demo-cluster backend:
+    @.ci/setup containers
+    image/programs.sh image/demo.sh "{{ cache }}/current-image" target/{{ profile }}/machinectl {{ quote(backend) }}
 
 # Everything that needs no VM. Run it before each commit.
 [group('test')]
 check: native setup
     @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces
 
-# `check`, `check-arm64` and the default booted tests. CI runs this.
+# `check`, `check-arm64`, and the default tests on container machines and booted machines. CI runs this.
 [group('test')]
 test: native setup
-    @.ci/phases.py lint rooms check-arm64 test-binaries binaries unit provider-tests adapters namespaces test-images bios booted
+    @.ci/phases.py lint rooms check-arm64 test-binaries binaries unit provider-tests adapters namespaces test-images containers bios booted
 
 # Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
@@ -258,6 +261,17 @@ e2e-namespaces filter="": (run-suite "namespaces" filter)
 [private]
 e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
+# a cluster of containers: DNS, a power cut, a new machine, a reset, and no leftovers; part of `test` | root | 3 min
+[private]
+e2e-containers filter="": image (run-suite "containers" filter)
+
+# container machines: reboots and a rollout under requests, rollbacks, and the uplink | root | 35 min
+[private]
+e2e-containers-long filter="": image && (run-suite "containers-long" filter "--no-capture" (cache / "current-image") (justfile_directory() / "target/releases-containers"))
+    @.ci/tool docker-registry >/dev/null
+    @bash -c '. image/lib.sh; need_packages slirp4netns' containers-long
+    FAULTY="damaged kubelet-crashes" MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/releases.sh target/releases-containers 0.0.1
+
 # first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 30 min
 [private]
 e2e-booted filter="": test-images (run-suite "stories" filter)
@@ -419,6 +433,13 @@ e2e-conformance $FOCUS="": (conformance-suite-for "") image qemu
 # A phase of `test`. Like `namespaces`, it records no result, so that `test` leaves the checkout unchanged.
 [private]
 alias booted := e2e-booted
+
+# A phase of `test`, which is skipped with the reasons on a host that cannot run container machines.
+[private]
+containers: image nextest
+    @if {{ quote(bin) }}/machinectl cluster create requirements-check --backend container --dry-run --image {{ quote(current_image) }}; then \
+        just e2e-containers; \
+    else echo "skipping the tests on container machines" >&2; fi
 
 # The suites' earlier names.
 [private]

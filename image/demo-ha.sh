@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # demo-ha.sh IMAGE MACHINECTL: three control planes and a worker; one machine is lost and replaced, then
-# the quorum is lost and recovered. Emulated it takes the better part of an hour. More arguments go to
-# `cluster create`.
+# the quorum is lost and recovered. The machines are containers if the host can run them. More arguments go to
+# `cluster create`; `--backend qemu` selects VMs.
 set -euo pipefail
 image=$1
 machinectl=$2
@@ -25,7 +25,14 @@ show() {
 began=$(date +%s)
 at() { printf '\n# %s (%d s since the start)\n' "$1" $(($(date +%s) - began)); }
 
-show machinectl cluster create ha --image "$image" --control-planes 3 --workers 1 "$@"
+create=(cluster create ha --image "$image" --control-planes 3 --workers 1 "$@")
+# The dry run fails if the host cannot run containers, or if an argument selects a back end or applies only to VMs.
+if "$machinectl" "${create[@]}" --backend container --dry-run; then
+    create+=(--backend container)
+else
+    echo "continuing without --backend container" >&2
+fi
+show machinectl "${create[@]}"
 show kubectl get nodes -o wide
 show machinectl etcd members
 

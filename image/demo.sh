@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# demo.sh IMAGE MACHINECTL: one machine from nothing to a Ready node, shown.
+# demo.sh IMAGE MACHINECTL [BACKEND]: creates a one-node cluster, and shows the node and its pods.
 set -euo pipefail
 image=$1
 machinectl=$2
@@ -9,12 +9,7 @@ home=${XDG_STATE_HOME:-$HOME/.local/state}/machined-demo
 mkdir -p "$home"
 export MACHINECTL_CONFIG=$home/contexts.yaml KUBECONFIG=$home/machinectl/clusters/demo/kubeconfig XDG_STATE_HOME=$home
 "$machinectl" cluster destroy demo 2>/dev/null || true
-"$machinectl" cluster create demo --image "$image"
-# Ready is the node's word; what every node also runs comes a moment later.
-for name in kube-proxy coredns; do
-    echo "waiting up to 900 s for $name to be ready" >&2
-    kubectl -n kube-system rollout status "daemonset/$name" --timeout=900s >&2
-done
+"$machinectl" cluster create demo --image "$image" --backend "${3:-auto}"
 kubectl get nodes,pods -A
 cat <<END
 

@@ -1,11 +1,13 @@
-//! Support library for the end-to-end tests. It provides QEMU VMs that boot real images and, in
-//! `netns`, machines built from Linux namespaces. It uses only the binaries of the code under test.
+//! Support library for the end-to-end tests. It provides QEMU VMs and container machines that run
+//! real images and, in `netns`, machines built from Linux namespaces. It uses only the binaries of the
+//! code under test.
 
 mod architecture;
 mod bays;
 mod cloud;
 mod command;
 pub mod conformance;
+mod containers;
 mod deadline;
 pub mod disk_rig;
 mod emulation;
@@ -38,6 +40,7 @@ pub use command::{
     CleanupCommand, CommandOutput, apply, binary, gen_config, gen_config_to_boot, gen_enrolment,
     kubectl, machinectl, machinectl_fails, other_machinectl, run, run_quietly,
 };
+pub use containers::ContainerCluster;
 pub use deadline::{Deadline, slowdown_factor, until};
 pub use emulation::emulated;
 pub use hypervisor::Hypervisor;
