@@ -72,7 +72,12 @@ impl ClusterDnsMonitor {
                 ConditionKind::DnsNotReady,
                 format!("cannot list the CoreDNS pods: {error}"),
             ),
-            Probe::Unreadable(_) | Probe::Absent => return,
+            Probe::Unreadable(_) => return,
+            // The workload may also be about to be created, so the next pass checks again.
+            Probe::Absent => {
+                *self = Self::Unchecked;
+                return;
+            }
         };
         let since = match self {
             Self::Down { since, .. } => *since,
@@ -139,6 +144,7 @@ mod tests {
             (READY, None),
             (failed(), None),
             (not_ready(), Some(ConditionKind::DnsNotReady)),
+            (Probe::Absent, None),
         ] {
             assert_eq!(check(&mut monitor, result).await, expected);
             sleep(READY_CHECK_INTERVAL).await;

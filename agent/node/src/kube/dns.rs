@@ -3,7 +3,7 @@
 use machine_plan::health::probe::Probe;
 use serde_json::Value;
 
-use super::{ClusterAccess, KubeApi, KubeClient, ObjectList, Pod, percent_encode};
+use super::{ClusterAccess, KubeApi, KubeClient, KubeError, ObjectList, Pod, percent_encode};
 use crate::host::journal::to_truncated_single_line;
 
 const POD_SELECTOR: &str = "k8s-app=kube-dns";
@@ -26,7 +26,8 @@ pub enum ClusterDnsState {
 }
 
 impl KubeApi {
-    /// Lists the CoreDNS pods of all nodes, and reports whether one of them is ready.
+    /// Lists the CoreDNS pods of all nodes, and reports whether one of them is ready. Returns
+    /// `Absent` if the user has deleted CoreDNS, which the agent then does not recreate.
     pub async fn probe_cluster_dns(&self, access: &ClusterAccess) -> Probe<ClusterDnsState> {
         let client = match self.client(access) {
             Ok(client) => client,
@@ -42,6 +43,9 @@ impl KubeApi {
                 Ok(list) => list.items(),
                 Err(error) => return Probe::Unreadable(error.to_string()),
             };
+            if pods.is_empty() && is_workload_deleted(&client).await {
+                return Probe::Absent;
+            }
             state = cluster_dns_state(&pods);
             if state == ClusterDnsState::Ready || pods.len() < limit {
                 break;
@@ -49,6 +53,17 @@ impl KubeApi {
         }
         Probe::Seen(state)
     }
+}
+
+async fn is_workload_deleted(client: &KubeClient) -> bool {
+    for kind in ["daemonsets", "deployments"] {
+        let path = format!("/apis/apps/v1/namespaces/kube-system/{kind}/coredns");
+        let response = client.check_get_succeeds(&path).await;
+        if !matches!(response, Err(KubeError::Refused { code: 404, .. })) {
+            return false;
+        }
+    }
+    true
 }
 
 fn cluster_dns_state(pods: &[Value]) -> ClusterDnsState {
