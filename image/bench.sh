@@ -11,7 +11,7 @@ export MACHINED_BINARY MACHINECTL IMAGE_SCRIPTS=$here MACHINED=$MACHINED_BINARY
 "$here/../.ci/setup" tests
 # Only parts that boot machines, or weigh one, need the image.
 for part in "${@:-ready}"; do
-    case $part in ready | boot | encryption | upgrade | tunnel | sizes)
+    case $part in ready | boot | encryption | upgrade | tunnel | containers | sizes)
         need_packages binutils erofs-utils zstd
         need_qemu
         MACHINED_IMAGE=$("$here/build.sh")
@@ -20,7 +20,7 @@ for part in "${@:-ready}"; do
         ;;
     esac
 done
-if [[ " ${*:-upgrade} " == *" upgrade "* ]]; then
+if [[ " ${*:-upgrade} " =~ \ (upgrade|containers)\  ]]; then
     export MACHINED_RELEASES=$here/../target/releases-bench
     MACHINED_VERSION=0.0.1 "$here/release.sh" "$MACHINED_RELEASES/0.0.1.release"
 fi

@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
@@ -26,20 +26,9 @@ impl<'a> ContainerCluster<'a> {
     pub fn create(home: &'a Path, args: &[&str]) -> anyhow::Result<Self> {
         let cluster = Self(LocalCluster::new(home, NAME)?);
         let image = format!("--image={}", Image::from_env()?.folder().display());
-        cluster.timed(&[&["cluster", "create", "--backend=container", &image], args].concat())?;
+        cluster
+            .machinectl(&[&["cluster", "create", "--backend=container", &image], args].concat())?;
         Ok(cluster)
-    }
-
-    /// Runs machinectl, and logs how long the command took.
-    pub fn timed(&self, args: &[&str]) -> anyhow::Result<String> {
-        let started = Instant::now();
-        let output = self.machinectl(args)?;
-        eprintln!(
-            "machinectl {} took {} s",
-            args.join(" "),
-            started.elapsed().as_secs()
-        );
-        Ok(output)
     }
 
     /// Runs a machinectl command that must fail, and returns its standard output and error.

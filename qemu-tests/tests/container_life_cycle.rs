@@ -79,7 +79,7 @@ fn power_cut_loses_only_unsynced_data(cluster: &ContainerCluster) -> anyhow::Res
         cluster.machinectl(&["cluster", "stop", "local"])
     })?;
     cluster.machinectl(&["cluster", "start", "local"])?;
-    cluster.timed(&["status", "--wait"])?;
+    cluster.machinectl(&["status", "--wait"])?;
     let files = cluster.shell("cp1", "cat /var/synced; cat /var/unsynced || true")?;
     ensure!(files == "kept\n", "{files:?}");
     let stored = cluster.kube(&["get", "configmaps", "-o", "name"])?;
@@ -98,11 +98,11 @@ fn added_machine_joins_and_a_reset_returns_it_to_maintenance_mode(
     // The new machine must reach the running one, although the network's process is new.
     cluster.kill("network/pid")?;
     cluster.machinectl(&["cluster", "add", "local", "w1"])?;
-    cluster.timed(&["apply", "--yes", "-f", &cluster.file()])?;
+    cluster.machinectl(&["apply", "--yes", "-f", &cluster.file()])?;
     cluster.kube(&["wait", "--for=condition=Ready", "node/w1", "--timeout=0"])?;
 
     cluster.shell("w1", "echo old >/var/old; sync /var/old /var")?;
-    cluster.timed(&["reset", "-n", "w1", "--yes", "--wait"])?;
+    cluster.machinectl(&["reset", "-n", "w1", "--yes", "--wait"])?;
     until(60, "w1 to wait for a config", || {
         Ok(cluster.console("w1")?.matches("reset: done").count() == 1
             && cluster

@@ -18,7 +18,7 @@ fn ha_cluster_reboots_and_upgrades_without_a_failed_api_request() -> anyhow::Res
     cluster.machinectl(&["diff", "-f", &cluster.file()])?;
 
     without_failed_requests(&cluster, || {
-        cluster.timed(&["reboot", "-n", "cp1,cp2,cp3", "--wait"])
+        cluster.machinectl(&["reboot", "-n", "cp1,cp2,cp3", "--wait"])
     })?;
     for machine in ["cp1", "cp2", "cp3"] {
         ensure!(
@@ -31,12 +31,12 @@ fn ha_cluster_reboots_and_upgrades_without_a_failed_api_request() -> anyhow::Res
     }
 
     cluster.machinectl(&["cluster", "stop", "local", "cp2"])?;
-    cluster.timed(&["cluster", "start", "local", "cp2", "--wipe"])?;
+    cluster.machinectl(&["cluster", "start", "local", "cp2", "--wipe"])?;
     cluster.machinectl(&["status", "--wait"])?;
 
     let release = release("0.0.1")?;
     without_failed_requests(&cluster, || {
-        cluster.timed(&["rollout", "start", &release, "--wait"])
+        cluster.machinectl(&["rollout", "start", &release, "--wait"])
     })?;
     let versions = cluster.machinectl(&["status", "-o", "json"])?;
     ensure!(

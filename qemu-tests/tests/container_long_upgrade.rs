@@ -39,7 +39,7 @@ fn damaged_release_is_rolled_back_and_a_good_release_is_kept_until_a_rollback() 
     cluster.machinectl(&["status", "--wait"])?;
     ensure_version(&cluster, "0.0.1")?;
 
-    cluster.timed(&["rollback", "-n", "cp1"])?;
+    cluster.machinectl(&["rollback", "-n", "cp1"])?;
     ensure_version(&cluster, "0.0.0")?;
     let events = cluster.machinectl(&["events", "-n", "cp1"])?;
     ensure!(!events.contains("could not check the config"), "{events}");

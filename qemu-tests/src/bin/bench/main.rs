@@ -6,6 +6,7 @@ mod agents;
 mod balancer;
 mod boots;
 mod client;
+mod containers;
 mod diagnostics;
 mod effort;
 mod encryption;
@@ -34,7 +35,7 @@ use anyhow::Context;
 use settings::Settings;
 use table::Table;
 
-/// A benchmark that needs no QEMU guest, because it runs in namespaces.
+/// A benchmark that needs no QEMU guest, because it runs in namespaces or containers.
 type Part = fn(&Settings, &mut Table) -> anyhow::Result<()>;
 
 fn main() -> anyhow::Result<()> {
@@ -63,7 +64,8 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     if settings.wants("tunnel") {
         tunnel::compare(table)?;
     }
-    let parts: [(&str, Part); 10] = [
+    let parts: [(&str, Part); 11] = [
+        ("containers", containers::measure),
         ("join", join::compare),
         ("learner", learner::measure),
         ("load", traffic::compare),

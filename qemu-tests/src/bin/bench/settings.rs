@@ -6,12 +6,13 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 17] = [
+const PARTS: [&str; 18] = [
     "ready",
     "boot",
     "encryption",
     "upgrade",
     "tunnel",
+    "containers",
     "join",
     "learner",
     "load",
