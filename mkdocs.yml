@@ -38,6 +38,7 @@ nav:
   - Home: README.md
   - Get started:
       - operations/tutorial.md
+      - operations/local-clusters.md
       - build-host.md
       - operations/concepts.md
       - operations/cluster-file.md
