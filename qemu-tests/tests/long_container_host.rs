@@ -49,10 +49,37 @@ fn container_machine_becomes_ready_on_a_host_with_cgroup_v2() -> anyhow::Result<
     host.sh("test ! -e $HOME/.local/state/machinectl/clusters/local", 60)?;
 
     host.sh("modprobe -a br_netfilter loop", 120)?;
+    // Most workstations have swap, and some mount /proc with noatime.
+    host.sh(
+        "fallocate -l 64M /var/host-swap && mkswap /var/host-swap && swapon /var/host-swap",
+        120,
+    )?;
+    host.sh("mount -o remount,bind,noatime /proc", 60)?;
     let show_console = "tail -n 60 $HOME/.local/state/machinectl/clusters/local/cp1.console.log";
     host.sh(&format!("{create} || ! {show_console}"), 2400)?;
     let cgroups = "find /sys/fs/cgroup -name 'machined-????????-*'";
     host.sh(&format!("test -d $({cgroups})/kubepods.slice"), 120)?;
+
+    // Without systemd's help, the machine's cgroup goes below one that the user has prepared.
+    host.sh("machinectl cluster stop local", 300)?;
+    host.sh(
+        "export MACHINECTL_CGROUP=/sys/fs/cgroup/lab; mkdir $MACHINECTL_CGROUP",
+        60,
+    )?;
+    let refusal = host.sh("! machinectl cluster start local", 120)?;
+    ensure!(
+        refusal.contains("lacks cpu, cpuset, memory, pids"),
+        "{refusal}"
+    );
+    let controllers = "echo +cpu +cpuset +memory +pids | tee /sys/fs/cgroup/cgroup.subtree_control";
+    host.sh(
+        &format!("{controllers} >$MACHINECTL_CGROUP/cgroup.subtree_control"),
+        60,
+    )?;
+    host.sh(
+        "machinectl cluster start local && ls -d $MACHINECTL_CGROUP/machined-*",
+        600,
+    )?;
 
     host.sh("machinectl cluster destroy", 300)?;
     let leftovers = host.sh(

@@ -36,6 +36,7 @@ fn only_a_container_machine_gets_the_settings_for_a_user_namespace() {
     for setting in [
         "KubeletInUserNamespace: true",
         "failCgroupV1: false",
+        "failSwapOn: false",
         "oom_score = 0",
         "restrict_oom_score_adj = true",
         "maxPerCore: 0",

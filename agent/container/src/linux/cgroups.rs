@@ -27,6 +27,9 @@ const DELEGATED_FILES: [&str; 6] = [
     "tasks",
 ];
 
+/// The environment variable that names a cgroup v2 directory for the machines' cgroups.
+const PARENT_VARIABLE: &str = "MACHINECTL_CGROUP";
+
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// This process's cgroup in one hierarchy.
@@ -47,7 +50,15 @@ impl HostCgroups {
         let read = |path| std::fs::read(path).with_context(|| format!("cannot read {path}"));
         let (cgroups, mounts) = (read("/proc/self/cgroup")?, read("/proc/self/mountinfo")?);
         let [cgroups, mounts] = [&cgroups, &mounts].map(|bytes| String::from_utf8_lossy(bytes));
-        Ok(Self::parse(&cgroups, &mounts))
+        let mut host = Self::parse(&cgroups, &mounts);
+        if let Some(parent) = delegated_parent().filter(|_| host.v2_cgroup().is_some()) {
+            ensure!(
+                parent.is_absolute(),
+                "{PARENT_VARIABLE} is not an absolute path"
+            );
+            host.0[0].own_cgroup = parent;
+        }
+        Ok(host)
     }
 
     fn parse(cgroups: &str, mountinfo: &str) -> Self {
@@ -78,7 +89,9 @@ impl HostCgroups {
     /// Whether systemd must give the launcher a scope. With cgroup v2, a cgroup that has other
     /// processes cannot pass controllers to a child.
     pub fn needs_scope(&self) -> bool {
-        self.v2_cgroup().is_some() && Path::new("/run/systemd/system").is_dir()
+        self.v2_cgroup().is_some()
+            && Path::new("/run/systemd/system").is_dir()
+            && delegated_parent().is_none()
     }
 
     /// Describes the requirement that the host's cgroups do not meet, if there is one.
@@ -94,12 +107,10 @@ impl HostCgroups {
             });
         };
         let (file, hint) = if self.needs_scope() {
-            (
-                Path::new("/sys/fs/cgroup/cgroup.controllers").to_owned(),
-                "",
-            )
+            ("/sys/fs/cgroup/cgroup.controllers".into(), String::new())
         } else {
-            let hint = "; without systemd, run the command in the root cgroup with these controllers enabled";
+            let hint =
+                format!("; set {PARENT_VARIABLE} to a cgroup that passes them to its children");
             (own.join("cgroup.subtree_control"), hint)
         };
         let enabled = std::fs::read_to_string(&file).unwrap_or_default();
@@ -174,6 +185,13 @@ impl HostCgroups {
         }
         Ok(())
     }
+}
+
+/// Returns the cgroup that the user has set aside for the machines. In a container with cgroup v2, no
+/// process's own cgroup can pass controllers to a child, and there is no systemd to create one.
+fn delegated_parent() -> Option<PathBuf> {
+    let value = std::env::var_os(PARENT_VARIABLE);
+    value.filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// Returns the directory of the cgroup `path`, if this line of `mountinfo` mounts its hierarchy.

@@ -19,26 +19,37 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
+use super::cgroups::HostCgroups;
 use super::{programs, sys};
 
 /// How long a helper may take to start. A launcher may first copy the image's `/usr`.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Starts a helper, and waits until it reports its start. With `in_scope`, systemd gives the helper
-/// a cgroup of its own.
+/// Starts a helper, and waits until it reports its start. With cgroup v2, systemd gives the helper a
+/// scope of its own, which also outlasts the user's login session.
 pub async fn spawn(
     role: &str,
     spec: &impl Serialize,
     pid_file: &Path,
     log: &Path,
-    in_scope: bool,
 ) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let mut command = Command::new(&program);
-    if in_scope {
+    if HostCgroups::read()?.needs_scope() {
+        for path in [&program, pid_file] {
+            ensure!(
+                !path.to_string_lossy().contains('$'),
+                "systemd-run would expand the `$` in {}: use another directory",
+                path.display()
+            );
+        }
         command = Command::new(programs::require("systemd-run")?);
         command.args(["--scope", "--quiet", "--collect", "--property=Delegate=yes"]);
-        command.args(["--description=machined container machine", "--"]);
+        command.arg("--property=TasksMax=infinity");
+        command.args([
+            &format!("--description=machined local cluster {role}"),
+            "--",
+        ]);
         command.arg(&program);
     }
     let log_file = OpenOptions::new()

@@ -58,7 +58,7 @@ const HIDDEN_SYSFS_DIRS: [&str; 6] = [
 
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 
-const NO_PROGRAMS: MountFlags = MountFlags::NOSUID
+pub const NO_PROGRAMS: MountFlags = MountFlags::NOSUID
     .union(MountFlags::NODEV)
     .union(MountFlags::NOEXEC);
 
@@ -86,6 +86,8 @@ pub fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
         return Err(start_systemd());
     };
     helper::report_to_caller(&child.to_string());
+    // The launcher's pipe then ends when PID 1 executes systemd, or after PID 1's error message.
+    unistd::dup2_stdout(std::io::stderr())?;
     Ok(match waitpid(child, None)? {
         WaitStatus::Signaled(_, signal, _) => ExitCode::from(SIGNAL_EXIT_BASE + signal as u8),
         WaitStatus::Exited(_, 0) => ExitCode::SUCCESS,

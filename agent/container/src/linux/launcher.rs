@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use machine_plan::storage::container::{BOOT_DIR, ESP_DIR, MOUNT_SOCKET};
 use nix::sys::signal::Signal;
-use rustix::mount::{MountFlags, UnmountFlags, unmount};
+use rustix::mount::{MountFlags, UnmountFlags, mount_remount, unmount};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -41,13 +41,15 @@ const STAGING_DIR: &str = "mounts";
 /// Replaces the watchdog of a trial boot. The agent's own limits add up to 80 minutes.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(90 * 60);
 
+/// How long the machine's first process may take to build the root file system.
+const INIT_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The pause after systemd has crashed, as after a kernel panic.
 const CRASH_DELAY: Duration = Duration::from_secs(10);
 
 /// Powers on a machine, and returns when its systemd is starting. The console is appended to `log`.
 pub async fn start_machine(spec: &MachineSpec, log: &Path) -> anyhow::Result<()> {
-    let in_scope = HostCgroups::read()?.needs_scope();
-    helper::spawn(ROLE, spec, &spec.pid_file, log, in_scope).await
+    helper::spawn(ROLE, spec, &spec.pid_file, log).await
 }
 
 /// Removes what a killed launcher has left, and waits until the kernel has released the volumes.
@@ -73,6 +75,7 @@ pub fn run() -> anyhow::Result<()> {
     }
     let listeners = Listeners::bind(&spec.forwarded_ports)?;
     helper::join_network_of(spec.network_pid)?;
+    use_relatime()?;
     let cgroups = HostCgroups::read()?;
     cgroups.prepare_scope()?;
     cgroups::remove_recorded(Path::new(CGROUPS_FILE))?;
@@ -86,6 +89,15 @@ pub fn run() -> anyhow::Result<()> {
         write_file(&launcher.spec.pid_file, format!("{}\n", std::process::id()))?;
         listeners.serve()?;
         launcher.boot_until_powered_off().await
+    })
+}
+
+/// A user namespace can mount proc and sysfs only with the atime mode of the mounts that it inherits,
+/// and runc asks for the default. This changes only the launcher's own mounts.
+fn use_relatime() -> anyhow::Result<()> {
+    let flags = MountFlags::BIND | MountFlags::RELATIME | init::NO_PROGRAMS;
+    ["/proc", "/sys"].into_iter().try_for_each(|path| {
+        mount_remount(path, flags, "").with_context(|| format!("cannot remount {path}"))
     })
 }
 
@@ -142,30 +154,21 @@ impl Launcher {
         let disk = Disk::mount(&self.spec, &boot, &state, &etcd)?;
         let esp = boot.join(ESP_DIR);
         let choice = boot_loader::choose(&esp)?;
-        let (usr, cmdline) = match open_version(&choice, &disk) {
+        let socket = staged(init::SHARED_DIR).join(MOUNT_SOCKET);
+        let socket = mount_service::listen(&socket, self.spec.first_host_id)?;
+        let mut machine = match self.start_version(&choice, &disk).await {
             Err(error) if choice.counted_entry.is_some() => {
                 log(format_args!("the trial boot failed: {error:#}"));
                 return Ok(BootEnd::Reboot);
             }
-            opened => opened?,
+            started => started?,
         };
-        let socket = staged(init::SHARED_DIR).join(MOUNT_SOCKET);
-        let socket = mount_service::listen(&socket, self.spec.first_host_id)?;
-        let bundle = std::fs::read(ENROLMENT_FILE).context("cannot read the enrolment bundle")?;
-        let facts = BootFacts {
-            cmdline: &cmdline,
-            counted_entry: choice.counted_entry.as_deref(),
-            was_wiped: disk.was_wiped,
-            enrolment_bundle: &Zeroizing::new(bundle),
-        };
-        let mut machine = self.start_init(&usr, &facts).await?;
-        log(format_args!("booting with {cmdline}"));
         helper::report_to_caller("");
 
         let end = tokio::select! {
             status = machine.wait() => return Ok(end_of_boot(status?.code())),
             _ = self.power_cut.recv() => BootEnd::PowerOff,
-            () = trial_timeout(&esp, facts.counted_entry) => BootEnd::Reboot,
+            () = trial_timeout(&esp, choice.counted_entry.as_deref()) => BootEnd::Reboot,
             () = mount_service::serve(&socket, &boot) => BootEnd::Crash,
         };
         // Unplug first, so that other machines never see the I/O errors or the closed connections.
@@ -174,6 +177,20 @@ impl Launcher {
         machine.kill().await?;
         log(format_args!("the power was cut"));
         Ok(end)
+    }
+
+    async fn start_version(&self, choice: &BootChoice, disk: &Disk) -> anyhow::Result<Child> {
+        let (usr, cmdline) = open_version(choice, disk)?;
+        let bundle = std::fs::read(ENROLMENT_FILE).context("cannot read the enrolment bundle")?;
+        let facts = BootFacts {
+            cmdline: &cmdline,
+            counted_entry: choice.counted_entry.as_deref(),
+            was_wiped: disk.was_wiped,
+            enrolment_bundle: &Zeroizing::new(bundle),
+        };
+        log(format_args!("booting with {cmdline}"));
+        let started = tokio::time::timeout(INIT_TIMEOUT, self.start_init(&usr, &facts)).await;
+        started.context("the machine's first process did not start systemd in time")?
     }
 
     /// Starts the machine's first process, gives it its IDs, cgroups, `/usr` and network, and lets it
@@ -193,10 +210,10 @@ impl Launcher {
             .context("cannot start the machine's first process")?;
         let pipes = child.stdin.take().zip(child.stdout.take());
         let (mut stdin, stdout) = pipes.context("the machine's first process has no pipes")?;
-        let mut answer = String::new();
-        BufReader::new(stdout).read_line(&mut answer).await?;
-        let Ok(pid) = answer.trim().parse::<i32>() else {
-            bail!("the machine's first process failed: {}", answer.trim());
+        let mut answers = BufReader::new(stdout).lines();
+        let answer = answers.next_line().await?.unwrap_or_default();
+        let Ok(pid) = answer.parse::<i32>() else {
+            bail!("the machine's first process failed: {answer}");
         };
         for map in ["uid_map", "gid_map"] {
             write_file(
@@ -221,7 +238,11 @@ impl Launcher {
         stdin
             .write_all(&Zeroizing::new(serde_json::to_vec(&setup)?))
             .await?;
-        Ok(child)
+        drop(stdin);
+        match answers.next_line().await? {
+            Some(error) => bail!("{error}"),
+            None => Ok(child),
+        }
     }
 }
 

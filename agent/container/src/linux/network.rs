@@ -35,7 +35,7 @@ const METADATA_DESTINATIONS: [&str; 3] = ["169.254.0.0/16", "168.63.129.16", "10
 
 /// Starts a cluster's network process in the background. Its messages are appended to `log`.
 pub async fn start_network(spec: &NetworkSpec, log: &Path) -> anyhow::Result<()> {
-    helper::spawn(ROLE, spec, &spec.pid_file, log, false).await
+    helper::spawn(ROLE, spec, &spec.pid_file, log).await
 }
 
 /// Runs the network process until a signal ends it.
@@ -93,9 +93,15 @@ fn start_uplink(host_namespace: &File) -> anyhow::Result<Child> {
     let cluster_namespace = own_namespace()?;
     let (pid, fd) = (std::process::id(), cluster_namespace.as_raw_fd());
     let mut command = Command::new(programs::require("slirp4netns")?);
+    // The sandbox has only these directories, and slirp4netns reads the host's DNS server from the file.
+    let resolver_file = std::fs::canonicalize("/etc/resolv.conf");
+    let fits_sandbox = resolver_file.map_or(true, |file| {
+        file.starts_with("/etc") || file.starts_with("/run")
+    });
     command
+        .args(fits_sandbox.then_some("--enable-sandbox"))
         .args(["--configure", "--cidr", UPLINK_SUBNET, "--exit-fd=0"])
-        .args(["--disable-host-loopback", "--enable-sandbox"])
+        .arg("--disable-host-loopback")
         .args(["--enable-seccomp", "--netns-type=path"])
         .args([&format!("/proc/{pid}/fd/{fd}"), UPLINK])
         .stdin(Stdio::piped())

@@ -19,7 +19,8 @@ pub(crate) fn config_for_host<'a>(
     }
     // With this gate, kubelet ignores that it cannot set global sysctls or read the kernel's log.
     let mut kubelet = json!({ "featureGates": { "KubeletInUserNamespace": true } });
-    // The host decides the cgroup version.
+    // The host decides whether there is swap, and which cgroup version there is.
+    kubelet["failSwapOn"] = false.into();
     if gates::KUBELET_FAIL_CGROUP_V1.applies_to(config.kubelet_version()) {
         kubelet["failCgroupV1"] = false.into();
     }

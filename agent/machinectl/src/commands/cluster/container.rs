@@ -183,6 +183,12 @@ async fn ensure_network(
     running().ok_or_else(|| failed("its process has exited".to_owned()))
 }
 
+/// Whether this is a cluster of containers whose network process is not running.
+pub(super) fn lacks_network(folder: &Path, state: &LocalCluster) -> bool {
+    state.containers.is_some()
+        && process::running_pid_from_file(&network_file(folder, "pid")).is_none()
+}
+
 fn running_launcher(folder: &Path, state: &LocalCluster) -> Option<i32> {
     let mut machines = state.machines.iter();
     let pid = machines.find_map(|machine| MachineFiles::new(folder, machine).running_pid());

@@ -8,7 +8,7 @@ use super::backend::{Backend, ExistingDisk};
 use super::create::LocalClusterStartContext;
 use super::machine_files::MachineFiles;
 use super::state::{LocalCluster, LocalMachine};
-use super::{cluster_file, manage};
+use super::{cluster_file, container, manage};
 use crate::args::GlobalArgs;
 use crate::args::StartClusterArgs;
 use crate::command;
@@ -23,6 +23,13 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Re
     let (folder, state) = manage::load_cluster(&args.name)?;
     let mut machines = manage::select_machines(&state, args.machine.as_deref())?;
     machines.retain(|machine| MachineFiles::new(&folder, machine).running_pid().is_none());
+    if machines.is_empty() && !args.wipe && container::lacks_network(&folder, &state) {
+        Backend::open(&state)?
+            .power_on(&folder, &state, &[], ExistingDisk::Keep)
+            .await?;
+        crate::tell!("restarted the cluster's network process");
+        return Ok(());
+    }
     if machines.is_empty() {
         let machine_name = args.machine.as_deref();
         let message = machine_name.map_or_else(
