@@ -102,8 +102,8 @@ fn added_machine_joins_and_a_reset_returns_it_to_maintenance_mode(
     cluster.kube(&["wait", "--for=condition=Ready", "node/w1", "--timeout=0"])?;
 
     cluster.shell("w1", "echo old >/var/old; sync /var/old /var")?;
-    cluster.machinectl(&["reset", "-n", "w1", "--yes", "--wait"])?;
-    until(60, "w1 to wait for a config", || {
+    cluster.machinectl(&["reset", "-n", "w1", "--yes"])?;
+    until(120, "w1 to wait for a config", || {
         Ok(cluster.console("w1")?.matches("reset: done").count() == 1
             && cluster
                 .console("w1")?

@@ -16,8 +16,9 @@ const MAX_CONNECTIONS: usize = 200;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A connection to a machine that has lost its power is closed after this time.
-const DEAD_PEER_TIMEOUT_MS: u32 = 10_000;
+/// An idle connection to a machine that has lost its power is closed after these probes.
+/// `TCP_USER_TIMEOUT` would also close the connection of a machine that only reads slowly.
+const KEEPALIVE_PROBES: u32 = 4;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Ports that are bound in the host's network namespace.
@@ -68,7 +69,7 @@ async fn forward(mut client: TcpStream, destination: SocketAddrV4) -> std::io::R
     sockopt::set_socket_keepalive(&server, true)?;
     sockopt::set_tcp_keepidle(&server, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(&server, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_user_timeout(&server, DEAD_PEER_TIMEOUT_MS)?;
+    sockopt::set_tcp_keepcnt(&server, KEEPALIVE_PROBES)?;
     tokio::io::copy_bidirectional(&mut client, &mut server).await?;
     Ok(())
 }

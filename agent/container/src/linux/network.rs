@@ -83,6 +83,8 @@ fn create_namespace() -> anyhow::Result<()> {
         commands += &format!("route add prohibit {destination}\n");
     }
     programs::ip(&commands)?;
+    // A forwarded connection with unacknowledged data ends after about 13 seconds, not 15 minutes.
+    write_file("/proc/sys/net/ipv4/tcp_retries2", "5")?;
     // Without an uplink, the gateway then answers at once that a destination is unreachable.
     write_file("/proc/sys/net/ipv4/ip_forward", "1")
 }

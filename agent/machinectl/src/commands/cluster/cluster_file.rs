@@ -67,6 +67,8 @@ config:
     allowSchedulingOnControlPlanes: {has_no_workers}
     apiServer:
       certSANs: [127.0.0.1]
+    # In a user namespace, iptables cannot load the rules for more than about 50 Services.
+    proxy: {{mode: nftables}}
 machines:
 "
     );
