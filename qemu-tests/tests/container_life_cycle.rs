@@ -78,6 +78,8 @@ fn power_cut_loses_only_unsynced_data(cluster: &ContainerCluster) -> anyhow::Res
         cluster.shell("cp1", files)?;
         cluster.machinectl(&["cluster", "stop", "local"])
     })?;
+    let refusal = cluster.failure_of(&["cluster", "start", "local", "cp1", "--wipe"])?;
+    ensure!(refusal.contains("the only control plane"), "{refusal}");
     cluster.machinectl(&["cluster", "start", "local"])?;
     cluster.machinectl(&["status", "--wait"])?;
     let files = cluster.shell("cp1", "cat /var/synced; cat /var/unsynced || true")?;

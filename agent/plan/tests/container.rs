@@ -1,5 +1,7 @@
 //! Tests the settings that a container machine gets, and the settings that it refuses.
 
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
+
 mod support;
 
 use machine_config::MachineConfig;
@@ -75,6 +77,7 @@ fn settings_that_need_hardware_or_the_kernel_are_refused_by_name() {
         ("watchdog: {timeout: 1m}", "watchdog"),
         ("network: {timeServers: [192.0.2.1]}", "network.timeServers"),
         ("sysctls: {vm.max_map_count: '262144'}", "sysctls"),
+        ("sysctls: {net.core.rmem_max: '262144'}", "sysctls"),
     ] {
         let refusal = check_works_in_container(&config(line)).unwrap_err();
         assert_eq!(refusal.field, format!("machine.{field}"));

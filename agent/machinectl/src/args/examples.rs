@@ -146,7 +146,7 @@ const EXAMPLES: &[CommandExamples] = &[
     ("cluster create", &["machinectl cluster create --image machined-image.tar.gz", "machinectl cluster create three --control-planes 3 --workers 1 --backend container --image machined-image.tar.gz"]),
     ("cluster add", &["machinectl cluster add local w2", "machinectl cluster add local cp4 --role controlplane"]),
     ("cluster stop", &["machinectl cluster stop local", "machinectl cluster stop local cp1"]),
-    ("cluster start", &["machinectl cluster start local", "machinectl cluster start local cp1 --wipe"]),
+    ("cluster start", &["machinectl cluster start local", "machinectl cluster start local w1 --wipe"]),
     ("cluster list", &["machinectl cluster list"]),
     ("cluster destroy", &["machinectl cluster destroy", "machinectl cluster destroy three"]),
     ("completion", &["machinectl completion bash > ~/.local/share/bash-completion/completions/machinectl"]),

@@ -1,6 +1,6 @@
 //! `machinectl cluster add`: powers on a new container machine, and adds it to the cluster file.
 
-use super::backend::{Backend, ExistingDisk};
+use super::backend::{self, Backend, ExistingDisk};
 use super::machine_files::MachineFiles;
 use super::state::{LocalCluster, LocalMachine};
 use super::{cluster_file, manage, plan, setup};
@@ -45,19 +45,26 @@ pub(super) async fn run(args: &AddMachineArgs) -> Result<(), Failure> {
             args.machine
         )));
     }
+    let previous = state.clone();
     let machine = find_or_create_machine(&mut state, &args.machine)?;
     state.save(&folder)?;
-    add_to_context(&state, &machine)?;
-    if MachineFiles::new(&folder, &machine).running_pid().is_none() {
-        backend
+    let machine_files = MachineFiles::new(&folder, &machine);
+    if machine_files.running_pid().is_none() {
+        let started = backend
             .power_on(&folder, &state, &[&machine], ExistingDisk::Keep)
-            .await?;
+            .await;
+        if let Err(failure) = started {
+            backend::power_off(&machine_files).await?;
+            previous.save(&folder)?;
+            return Err(failure);
+        }
         crate::tell!(
             "{}: {}",
             machine.name,
             backend.started_message(&folder, &machine)
         );
     }
+    add_to_context(&state, &machine)?;
     let entry = cluster_file::machine_entry(&machine, &args.role);
     if append_entry(&file, &machine.name, &entry)? {
         crate::tell!("added {} to {}", machine.name, path.display());

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use machine_config::Role;
-use machine_config::cluster_file::{ClusterOutline, OutlineMachine};
+use machine_config::cluster_file::{ClusterOutline, MachineState, OutlineMachine};
 use machine_pki::Secret;
 
 use super::plan::VIRTUAL_IP;
@@ -107,20 +107,31 @@ pub(super) fn for_virtual_machines(
     outline.to_yaml()
 }
 
-/// Returns a machine's config with its secrets, and the file that the config comes from: the
-/// machine's own config file, unless the cluster file was changed later.
+/// Returns a machine's config with its secrets, and the file that the config comes from: a
+/// virtual machine's own config file, unless the cluster file was changed later.
 pub(super) fn read_config(
     folder: &Path,
     machine: &LocalMachine,
 ) -> Result<(Secret, PathBuf), Failure> {
     let (own_file, cluster_file) = (machine_config_path(folder, machine), path(folder));
     let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
-    if modified(&own_file) >= modified(&cluster_file) && own_file.exists() {
+    let is_virtual_machine = machine.first_host_id.is_none();
+    if is_virtual_machine && modified(&own_file) >= modified(&cluster_file) && own_file.exists() {
         return Ok((Secret::new(files::read_text(&own_file)?), own_file));
     }
     let cluster = ClusterFile::read(&cluster_file, None, &SecretsKeyArgs::default())?;
     let (_, config) = cluster.present_machine(&machine.name)?;
     Ok((cluster.with_secrets(config)?, cluster_file))
+}
+
+/// Returns the names of the machines that the cluster file marks as removed or gone.
+pub(super) fn removed_machines(folder: &Path) -> Vec<String> {
+    let file = ClusterFile::read(&path(folder), None, &SecretsKeyArgs::default());
+    let entries = file.iter().flat_map(|file| &file.definition.machines);
+    entries
+        .filter(|entry| entry.state != MachineState::Present)
+        .map(|entry| entry.name.clone())
+        .collect()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use futures_util::future::{Either, select};
 use machine_pki::Secret;
 use machined_proto::v1::{BootstrapRequest, KubeconfigRequest};
 
@@ -65,7 +66,7 @@ pub(super) async fn create_or_resume(
         Some(cluster_files) => {
             progress.print_if_changed(
                 "folder",
-                "the cluster's directory already exists: resuming the interrupted creation",
+                "the cluster's directory already exists: resuming the interrupted creation, with its original image and Kubernetes version",
             );
             cluster_files
         }
@@ -194,9 +195,31 @@ impl LocalClusterStartContext<'_> {
         let deadline = self
             .speed
             .scaled_timeout(NODE_READY_TIMEOUT_SECONDS * machines);
-        wait::until_goal_with_printer(&self.session, target, WaitGoal::Ready, deadline, progress)
-            .await
-            .map(drop)
+        let ready = wait::until_goal_with_printer(
+            &self.session,
+            target,
+            WaitGoal::Ready,
+            deadline,
+            progress,
+        );
+        let stopped = async {
+            while !self.is_powered_off(target) {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        match select(Box::pin(ready), Box::pin(stopped)).await {
+            Either::Left((outcome, _)) => outcome.map(drop),
+            Either::Right(_) => Err(Failure::failed(format!(
+                "{target}: the machine was powered off before its node was Ready"
+            ))
+            .with_next_step("machinectl cluster list")),
+        }
+    }
+
+    fn is_powered_off(&self, target: &Target) -> bool {
+        let mut machines = self.state.machines.iter();
+        let machine = machines.find(|machine| machine.name == target.label());
+        machine.is_some_and(|machine| self.machine_files(machine).running_pid().is_none())
     }
 
     async fn enrol(
@@ -284,9 +307,7 @@ impl LocalClusterStartContext<'_> {
             Err(failure) if is_transient(&failure) => failure,
             result => return PollOutcome::Finished(result),
         };
-        let mut machines = self.state.machines.iter();
-        let machine = machines.find(|machine| machine.name == target.label());
-        if machine.is_some_and(|machine| self.machine_files(machine).running_pid().is_none()) {
+        if self.is_powered_off(target) {
             return PollOutcome::Finished(Err(Failure::failed(format!(
                 "{operation}: machine {target} has powered off"
             ))));

@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::time::Instant;
 
+use machine_pki::Secret;
+
 use super::backend::{Backend, ExistingDisk};
 use super::create::LocalClusterStartContext;
 use super::machine_files::MachineFiles;
@@ -23,6 +25,10 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Re
     let (folder, state) = manage::load_cluster(&args.name)?;
     let mut machines = manage::select_machines(&state, args.machine.as_deref())?;
     machines.retain(|machine| MachineFiles::new(&folder, machine).running_pid().is_none());
+    if args.machine.is_none() {
+        let removed = cluster_file::removed_machines(&folder);
+        machines.retain(|machine| !removed.contains(&machine.name));
+    }
     if machines.is_empty() && !args.wipe && container::lacks_network(&folder, &state) {
         Backend::open(&state)?
             .power_on(&folder, &state, &[], ExistingDisk::Keep)
@@ -61,6 +67,47 @@ pub(super) async fn run(global_args: &GlobalArgs, args: &StartClusterArgs) -> Re
     }
 }
 
+/// Fails unless a machine with an empty disk could join the cluster with `config`.
+fn ensure_can_rejoin(
+    folder: &Path,
+    state: &LocalCluster,
+    machine: &LocalMachine,
+    config: &Secret,
+    source: &Path,
+) -> Result<(), Failure> {
+    let is_control_plane = |config: &Secret| {
+        let parsed = machine_config::parse_and_validate(config.expose().as_bytes());
+        parsed.map(|bundle| bundle.config.role().is_control_plane())
+    };
+    let needs_another = is_control_plane(config).map_err(|problems| {
+        Failure::usage(format!(
+            "cannot wipe {}: its config in {} is invalid:\n{problems}",
+            machine.name,
+            source.display()
+        ))
+    })?;
+    let has_another = || {
+        let others = state
+            .machines
+            .iter()
+            .filter(|other| other.name != machine.name);
+        others
+            .filter_map(|other| cluster_file::read_config(folder, other).ok())
+            .any(|(config, _)| is_control_plane(&config).unwrap_or(false))
+    };
+    if needs_another && !has_another() {
+        let message = format!(
+            "cannot wipe {}: the only control plane has all of the cluster's data, and no cluster to join again",
+            machine.name
+        );
+        return Err(Failure::usage(message).with_next_step(command!(
+            "to start over, run machinectl cluster destroy {}; to rehearse a recovery, start the machine and run machinectl reset",
+            state.name
+        )));
+    }
+    Ok(())
+}
+
 /// Wipes a machine, applies its config again, and waits until its node is Ready. The machine is not
 /// wiped unless its config and the cluster's context can be read.
 async fn enrol_again(
@@ -85,6 +132,7 @@ async fn enrol_again(
             state.name, machine.name
         ))
     })?;
+    ensure_can_rejoin(folder, state, machine, &config, &source)?;
     let started = Instant::now();
     let cluster = LocalClusterStartContext {
         folder,

@@ -20,14 +20,24 @@ const NAMESPACED_SYSCTLS: [&str; 7] = [
     "user.",
 ];
 
+/// The commonly tuned sysctls that have one value for all network namespaces.
+const GLOBAL_NETWORK_SYSCTLS: [&str; 7] = [
+    "net.core.bpf_jit_",
+    "net.core.netdev_",
+    "net.core.rmem_",
+    "net.core.wmem_",
+    "net.netfilter.nf_conntrack_buckets",
+    "net.netfilter.nf_conntrack_max",
+    "net.nf_conntrack_max",
+];
+
 /// Refuses a config that needs a machine's own disks, devices, kernel or clock.
 pub fn check_works_in_container(config: &MachineConfig) -> Result<(), ConfigConflict> {
     let (hardware, network) = (config.hardware(), config.network());
     let is_global = |name: &&String| {
         let name = name.replace('/', ".");
-        !NAMESPACED_SYSCTLS
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
+        let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        !is_in(&NAMESPACED_SYSCTLS) || is_in(&GLOBAL_NETWORK_SYSCTLS)
     };
     let global_sysctl = config.sysctls().keys().find(is_global);
     let sysctl_reason = global_sysctl.map(|name| format!("cannot change its host's {name}"));
