@@ -58,6 +58,14 @@ pub enum NodeError {
         /// The API server's error.
         why: String,
     },
+    /// The API server rejected an object, and all other objects were tried.
+    #[error("cannot apply {object}: {why}")]
+    ObjectRefused {
+        /// The kind and name of the first rejected Kubernetes object.
+        object: String,
+        /// The API server's error.
+        why: String,
+    },
     /// The etcd cluster rejected a request or did not respond.
     #[error("cannot {operation} {object}: {why}")]
     Etcd {
@@ -112,7 +120,7 @@ impl NodeError {
     /// The kind and name of the Kubernetes object that could not be applied.
     pub fn object_that_failed_to_apply(&self) -> Option<&str> {
         match self {
-            Self::Apply { object, .. } => Some(object),
+            Self::Apply { object, .. } | Self::ObjectRefused { object, .. } => Some(object),
             _ => None,
         }
     }

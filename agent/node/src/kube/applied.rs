@@ -16,7 +16,7 @@ use super::applied_record::{self, AppliedObjectsRecord};
 use super::desired::ObjectApplier;
 use super::objects::ObjectMeta;
 use super::resource::DiscoveryCache;
-use super::{ClusterAccess, KubeApi, KubeError, NodeError};
+use super::{ClusterAccess, KubeApi, KubeClient, KubeError, NodeError};
 
 /// The field manager name that the agent uses for server-side apply.
 pub const FIELD_MANAGER: &str = "machined";
@@ -60,6 +60,24 @@ struct FieldManager {
     subresource: String,
     #[serde(default)]
     time: String,
+    #[serde(default, rename = "fieldsV1")]
+    fields: Value,
+}
+
+impl FieldManager {
+    /// Whether the manager sets nothing but a `caBundle`, as cert-manager's CA injector does.
+    fn only_injects_ca(&self) -> bool {
+        fn leads_only_to_ca(fields: &Value) -> bool {
+            let fields = fields.as_object().into_iter().flatten();
+            // These two identify the entry of a list of webhooks.
+            let mut fields = fields
+                .filter(|(key, _)| *key != "." && *key != "f:name")
+                .peekable();
+            fields.peek().is_some()
+                && fields.all(|(key, inner)| key == "f:caBundle" || leads_only_to_ca(inner))
+        }
+        leads_only_to_ca(&self.fields)
+    }
 }
 
 impl OwnershipMetadata {
@@ -73,7 +91,7 @@ impl OwnershipMetadata {
         let (ours, others): (Vec<_>, Vec<_>) = self
             .managed_fields
             .iter()
-            .filter(|entry| entry.subresource.is_empty())
+            .filter(|entry| entry.subresource.is_empty() && !entry.only_injects_ca())
             .partition(|entry| entry.manager == FIELD_MANAGER && entry.operation == "Apply");
         let taken = |entry: &&FieldManager| keeps_changes || entry.operation == "Apply";
         let marked = OTHER_MANAGER_ANNOTATIONS
@@ -120,25 +138,19 @@ impl KubeApi {
         let mut applier = applier.map_err(|e| fail(e.to_string()))?;
         let (mut applied, mut first_error) = (Vec::new(), Ok(()));
         for object in objects {
-            let fail = |why| NodeError::Apply {
-                object: format_kind_and_name(object),
-                why,
-            };
+            let name = || format_kind_and_name(object);
             match Box::pin(applier.apply_object_unless_exempt(object)).await {
                 Ok(digests) => {
                     applied.extend(digests.map(|digests| (object_key(object), Some(digests))))
                 }
-                // Continue only after errors that are specific to this object, which 429 and 5xx
-                // are not. An unknown kind may be defined by a later object.
-                Err(
-                    why @ (KubeError::UnknownKind { .. }
-                    | KubeError::Refused {
-                        code: 400..=428, ..
-                    }),
-                ) => {
-                    first_error = first_error.and(Err(fail(why.to_string())));
+                Err(error) if error.is_specific_to_object() => {
+                    let (object, why) = (name(), error.to_string());
+                    first_error = first_error.and(Err(NodeError::ObjectRefused { object, why }));
                 }
-                Err(why) => return Err(fail(why.to_string())),
+                Err(error) => {
+                    let (object, why) = (name(), error.to_string());
+                    return Err(NodeError::Apply { object, why });
+                }
             }
         }
         let release = release.filter(|_| !newer);
@@ -191,46 +203,64 @@ impl KubeApi {
         let gone = |(object, _): &(&Value, _)| (object_key(object), None);
         let gone: Vec<_> = objects.iter().map(gone).collect();
         self.record_applied(access, &gone, None).await?;
-        let mut resources = DiscoveryCache::default();
+        let (mut resources, mut first_error) = (DiscoveryCache::default(), Ok(()));
         for (object, dropped) in objects {
             let fail = kube_error("remove", object);
             let client = self.client(access).map_err(|e| fail(e.to_string()))?;
-            let path = match resources.object_path(&client, object).await {
-                // The CRD was deleted, and the object with it.
-                Err(KubeError::UnknownKind { .. }) if dropped.is_some() => continue,
-                path => path.map_err(|e| fail(e.to_string()))?,
-            };
-            let observed = match client.get::<ObjectOwnership>(&path).await {
-                Err(KubeError::Refused { code: 404, .. }) => continue,
-                observed => observed.map_err(|e| fail(e.to_string()))?.metadata,
-            };
-            if !observed.is_managed_by_agent()
-                || dropped.is_some_and(|removed| !observed.is_untouched_since(removed.since_ms))
-            {
-                tracing::info!(
-                    "did not delete the Kubernetes object {}, which machined no longer needs: someone else now manages it",
-                    format_kind_and_name(object)
-                );
-                continue;
-            }
-            if dropped.is_some_and(ObjectRemovedFromConfig::needs_manual_delete) {
-                tracing::warn!(
-                    "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
-                    format_kind_and_name(object)
-                );
-                continue;
-            }
-            // The preconditions keep the object if someone takes it over after it was read.
-            let preconditions = json!({ "preconditions": {
-                "uid": observed.common.uid,
-                "resourceVersion": observed.common.resource_version,
-            } });
-            match client.delete_with_options(&path, &preconditions).await {
-                Err(KubeError::Refused { code: 404, .. }) => {}
-                gone => gone.map_err(|e| fail(e.to_string()))?,
+            if let Err(error) = remove_object(&client, &mut resources, object, dropped).await {
+                first_error = first_error.and(Err(fail(error.to_string())));
+                if !error.is_specific_to_object() {
+                    break;
+                }
             }
         }
-        Ok(())
+        first_error
+    }
+}
+
+async fn remove_object(
+    client: &KubeClient,
+    resources: &mut DiscoveryCache,
+    object: &Value,
+    dropped: Option<&ObjectRemovedFromConfig>,
+) -> Result<(), KubeError> {
+    let path = match resources.object_path(client, object).await {
+        // The CRD was deleted, and the object with it.
+        Err(KubeError::UnknownKind { .. }) if dropped.is_some() => return Ok(()),
+        path => path?,
+    };
+    let observed = match client.get::<ObjectOwnership>(&path).await {
+        Err(KubeError::Refused { code: 404, .. }) => return Ok(()),
+        observed => observed?.metadata,
+    };
+    if !observed.is_managed_by_agent()
+        || dropped.is_some_and(|removed| !observed.is_untouched_since(removed.since_ms))
+    {
+        tracing::info!(
+            "did not delete the Kubernetes object {}, which machined no longer needs: someone else now manages it",
+            format_kind_and_name(object)
+        );
+        return Ok(());
+    }
+    if dropped.is_some_and(ObjectRemovedFromConfig::needs_manual_delete) {
+        tracing::warn!(
+            "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
+            format_kind_and_name(object)
+        );
+        return Ok(());
+    }
+    // The preconditions keep the object if someone takes it over after it was read. By default, the
+    // API server would keep a Job's pods.
+    let options = json!({
+        "preconditions": {
+            "uid": observed.common.uid,
+            "resourceVersion": observed.common.resource_version,
+        },
+        "propagationPolicy": "Background",
+    });
+    match client.delete_with_options(&path, &options).await {
+        Err(KubeError::Refused { code: 404, .. }) => Ok(()),
+        gone => gone,
     }
 }
 
@@ -287,6 +317,33 @@ mod tests {
         let keep = || json!({ CONFLICT_POLICY_ANNOTATION: CONFLICT_POLICY_KEEP_EDITS });
         assert!(is_ours(keep(), &[OURS, STATUS]));
         assert!(!is_ours(keep(), &[OURS, EDITED]));
+    }
+
+    #[test]
+    fn injected_ca_bundle_is_not_a_takeover() {
+        let is_ours = |client_config: Value| {
+            let webhook = json!({ ".": {}, "f:name": {}, "f:clientConfig": client_config });
+            let fields = json!({ "f:webhooks": { "k:{\"name\":\"a\"}": webhook } });
+            let managers = json!([
+                { "manager": FIELD_MANAGER, "operation": "Apply" },
+                { "manager": "cainjector", "operation": "Apply", "fieldsV1": fields },
+            ]);
+            let metadata = json!({ "name": "a", "managedFields": managers });
+            let metadata: OwnershipMetadata = serde_json::from_value(metadata).unwrap();
+            metadata.is_managed_by_agent()
+        };
+        assert!(is_ours(json!({ "f:caBundle": {} })));
+        assert!(!is_ours(json!({ "f:caBundle": {}, "f:url": {} })));
+    }
+
+    #[test]
+    fn unreachable_webhook_stops_no_other_object_but_an_etcd_outage_does() {
+        let is_specific = |code, message: &str| {
+            let message = message.to_owned();
+            KubeError::Refused { code, message }.is_specific_to_object()
+        };
+        assert!(is_specific(500, "failed calling webhook") && is_specific(422, "invalid"));
+        assert!(!is_specific(500, "etcdserver: request timed out") && !is_specific(429, ""));
     }
 
     #[test]

@@ -83,3 +83,21 @@ fn root_cause(error: &hyper::Error) -> String {
     }
     cause.to_string()
 }
+
+impl KubeError {
+    /// Whether requests for other objects can still succeed. The API server also returns 500 for an
+    /// unreachable webhook or a malformed object, and 503 for an aggregated API that is down.
+    pub(super) fn is_specific_to_object(&self) -> bool {
+        match self {
+            Self::UnknownKind { .. }
+            | Self::Refused {
+                code: 400..=428, ..
+            } => true,
+            Self::Refused {
+                code: 500 | 503,
+                message,
+            } => !message.contains("etcdserver:"),
+            _ => false,
+        }
+    }
+}

@@ -68,14 +68,7 @@ impl KubeApi {
                 object: format_kind_and_name(object),
                 why: why.to_string(),
             }));
-            if !matches!(
-                why,
-                KubeError::UnknownKind { .. }
-                    | KubeError::Refused {
-                        code: 400..=428,
-                        ..
-                    }
-            ) {
+            if !why.is_specific_to_object() {
                 break;
             }
         }

@@ -132,13 +132,18 @@ impl Node {
                     Box::pin(self.kube.create_missing_objects(&access, objects)).await?;
                 } else {
                     let addons = addon_objects(&entry.bundle.config);
-                    Box::pin(
+                    let applied = Box::pin(
                         self.kube
                             .apply_and_finish_takeover(&access, objects, kept, &addons, release),
                     )
-                    .await?;
-                    self.kube.delete_managed(&access, unwanted).await?;
-                    self.kube.prune_removed_objects(&access, left_out).await?;
+                    .await;
+                    // The webhook that refuses an object may be among the removed objects.
+                    if !matches!(applied, Ok(()) | Err(NodeError::ObjectRefused { .. })) {
+                        return applied;
+                    }
+                    let deleted = self.kube.delete_managed(&access, unwanted).await;
+                    let pruned = self.kube.prune_removed_objects(&access, left_out).await;
+                    applied.and(deleted).and(pruned)?;
                 }
                 files::write_per_boot_note(&per_boot_note_path("applied"), digest)
             }
