@@ -17,7 +17,7 @@ use crate::durable;
 
 /// The directory of etcd's write-ahead log, which etcd creates once it has a member identity. Other
 /// files in its data directory can exist earlier.
-const ETCD_WAL_DIR: &str = "member/wal";
+pub(crate) const ETCD_WAL_DIR: &str = "member/wal";
 
 /// Reads a file's digest and permission bits.
 pub fn probe_digest_and_mode(path: &str) -> Probe<ObservedFile> {

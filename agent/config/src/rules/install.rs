@@ -68,24 +68,49 @@ pub(super) fn validate_mirror_selector(
     report: &mut ProblemReport<'_>,
 ) -> DiskSelector {
     let mirror = validate_disk_selector(section, at, report);
-    let same = |one: &Option<String>, other: &Option<String>| {
-        let both = one.as_ref().zip(other.as_ref());
-        both.is_some_and(|(one, other)| one.trim().eq_ignore_ascii_case(other.trim()))
-    };
     if mirror.is_empty() && report.is_subtree_valid(at) {
         let error = ValueError::new("the disk selector is empty");
         report.reject_value(
             at,
             error.with_hint("select the second disk, for example {serial: S64GNX0T123456}"),
         );
-    } else if same(&mirror.serial, &first.serial)
-        || same(&mirror.wwn, &first.wwn)
-        || same(&mirror.path, &first.path)
-    {
+    } else if select_same_disk(&mirror, first) {
         let error = ValueError::new("selects the same disk as machine.install.disk");
         report.reject_value(at, error.with_hint("select the machine's second disk"));
     }
     mirror
+}
+
+fn select_same_disk(one: &DiskSelector, other: &DiskSelector) -> bool {
+    let same = |one: &Option<String>, other: &Option<String>| {
+        let both = one.as_ref().zip(other.as_ref());
+        both.is_some_and(|(one, other)| one.trim().eq_ignore_ascii_case(other.trim()))
+    };
+    same(&one.serial, &other.serial) || same(&one.wwn, &other.wwn) || same(&one.path, &other.path)
+}
+
+/// Refuses a volume on the same disk as the OS or an earlier volume. `at` is `machine.volumes`.
+pub(super) fn validate_separate_disks(
+    volumes: &[DataVolume],
+    install_disk: &DiskSelector,
+    install_mirror: Option<&DiskSelector>,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) {
+    let mut taken = vec![("machine.install.disk".to_owned(), install_disk)];
+    taken.extend(install_mirror.map(|disk| ("machine.install.mirror".to_owned(), disk)));
+    for (index, volume) in volumes.iter().enumerate() {
+        let shared = taken
+            .iter()
+            .find(|(_, disk)| select_same_disk(disk, &volume.disk));
+        if let Some((owner, _)) = shared {
+            let error = ValueError::new(format!("selects the same disk as {owner}")).with_hint(
+                "each volume needs its own disk: select another disk, or remove the volume",
+            );
+            report.reject_unless_stored_config(&at.index(index).key("disk"), error);
+        }
+        taken.push((format!("the volume {}", volume.name), &volume.disk));
+    }
 }
 
 /// The directories in which volumes may be mounted. The OS uses nothing in them except

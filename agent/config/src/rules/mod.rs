@@ -134,6 +134,13 @@ pub(crate) fn validate_machine_config(
         &at.key("volumes"),
         report,
     );
+    install::validate_separate_disks(
+        &volumes,
+        &install_disk,
+        install_mirror.as_ref(),
+        &at.key("volumes"),
+        report,
+    );
     let network = network::validate(machine.network, &at.key("network"), report);
     let node_ip_subnets = network::validate_cidrs(
         &machine.node_address.subnets,

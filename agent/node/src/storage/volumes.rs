@@ -23,6 +23,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::conditions::{Condition, ConditionKind};
 use crate::durable;
+use crate::files::{self, ETCD_WAL_DIR};
 use crate::host::programs;
 use crate::storage::{disks, encryption, fsync};
 
@@ -46,8 +47,8 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The total time to wait for missing disks. Disks behind RAID adapters and USB appear late.
 const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The source name of the read-only tmpfs that is mounted in place of a missing volume. It prevents
-/// writes to the system disk that the volume would later hide.
+/// The source name of the read-only tmpfs that is mounted beneath each volume. Whenever the volume is
+/// not mounted, the placeholder prevents writes to the system disk that the volume would later hide.
 const PLACEHOLDER_SOURCE: &str = "machined-volume-missing";
 
 /// Mounts all configured volumes, and records the volumes that could not be mounted.
@@ -55,10 +56,10 @@ pub async fn mount_volumes() -> anyhow::Result<()> {
     let volumes = parse_volumes(std::fs::read_to_string(VOLUMES_FILE))?;
     let mut missing = BTreeMap::new();
     let deadline = Instant::now() + DISK_WAIT_TIMEOUT;
-    for wanted in volumes {
-        if let Err(error) = ensure_mounted(&wanted, deadline).await {
+    for wanted in &volumes {
+        if let Err(error) = ensure_mounted(wanted, &volumes, deadline).await {
             tracing::error!("cannot set up volume {}: {error:#}", wanted.name);
-            missing.insert(wanted.name, format!("{error:#}"));
+            missing.insert(&wanted.name, format!("{error:#}"));
         }
     }
     let text = serde_json::to_vec(&missing)?;
@@ -77,30 +78,43 @@ fn parse_volumes(read: std::io::Result<String>) -> anyhow::Result<Vec<DataVolume
     }
 }
 
-async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
+async fn ensure_mounted(
+    wanted: &DataVolume,
+    all: &[DataVolume],
+    deadline: Instant,
+) -> anyhow::Result<()> {
     let mount_point = Path::new(&wanted.mount_path);
-    let mounts = std::fs::read_to_string("/proc/self/mounts")
-        .context("cannot read the mount table to check whether the volume is already mounted")?;
     let is_etcd = wanted.mount_path == ETCD_DATA_DIR;
-    let mut mounted = top_mount_source(&mounts, mount_point, is_etcd);
-    if let Some(source) = mounted.filter(|source| *source != PLACEHOLDER_SOURCE) {
-        if Path::new(source).exists() {
-            return Ok(());
+    loop {
+        let mounts = std::fs::read_to_string("/proc/self/mounts").context(
+            "cannot read the mount table to check whether the volume is already mounted",
+        )?;
+        match top_mount_source(&mounts, mount_point, is_etcd) {
+            Some(PLACEHOLDER_SOURCE) => break,
+            Some(source) if Path::new(source).exists() => return Ok(()),
+            // Detach lazily. Processes with open files keep their handles and get errors.
+            Some(source) => unmount(mount_point, UnmountFlags::DETACH).with_context(|| {
+                format!("cannot unmount the volume on {source}, whose device has disappeared")
+            })?,
+            None => break mount_placeholder(mount_point, is_etcd)?,
         }
-        // Detach lazily. Processes with open files keep their handles and get errors.
-        unmount(mount_point, UnmountFlags::DETACH).with_context(|| {
-            format!("cannot unmount the volume on {source}, whose device has disappeared")
-        })?;
-        mounted = None;
     }
+    find_and_mount(wanted, all, deadline).await
+}
+
+/// Blocks the mount point, unless that would hide data.
+fn mount_placeholder(mount_point: &Path, is_etcd: bool) -> anyhow::Result<()> {
     std::fs::create_dir_all(mount_point)
         .with_context(|| format!("cannot create directory {}", mount_point.display()))?;
-    let entries = std::fs::read_dir(mount_point)
+    let mut entries = std::fs::read_dir(mount_point)
         .with_context(|| format!("cannot read directory {}", mount_point.display()))?;
-    let mut entries = entries.flatten().map(|entry| entry.file_name());
     if is_etcd {
+        // An etcd that fails to join leaves a database, but no write-ahead log.
         ensure!(
-            !entries.any(|name| name == "member"),
+            matches!(
+                files::has_wal_file(&mount_point.join(ETCD_WAL_DIR)),
+                Probe::Absent
+            ),
             "cannot mount the etcd volume: this machine's etcd member has its data on the system \
              disk\nnext: machinectl etcd leave on this machine, then machinectl service restart \
              machined-volumes, then machinectl etcd join"
@@ -112,23 +126,13 @@ async fn ensure_mounted(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
             mount_point.display()
         );
     }
-    let result = find_and_mount(wanted, deadline).await;
-    if result.is_err() && mounted.is_none() {
-        mount(
-            PLACEHOLDER_SOURCE,
-            mount_point,
-            c"tmpfs",
-            MountFlags::RDONLY,
-            None,
+    let flags = MountFlags::RDONLY;
+    mount(PLACEHOLDER_SOURCE, mount_point, c"tmpfs", flags, None).with_context(|| {
+        format!(
+            "cannot mount a read-only placeholder for the volume on {}",
+            mount_point.display()
         )
-        .with_context(|| {
-            format!(
-                "cannot mount a read-only placeholder for the missing volume on {}",
-                mount_point.display()
-            )
-        })?;
-    }
-    result
+    })
 }
 
 /// Returns the source of the topmost mount at `mount_point`. If `has_base_mount` is set, the first
@@ -148,7 +152,11 @@ fn top_mount_source<'a>(
         .map(|(source, _)| source)
 }
 
-async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
+async fn find_and_mount(
+    wanted: &DataVolume,
+    all: &[DataVolume],
+    deadline: Instant,
+) -> anyhow::Result<()> {
     let (disks, disk) = loop {
         let disks = disks::list_disks().await?;
         let disk = disks::resolve_selector_path(&wanted.disk);
@@ -169,6 +177,7 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
         locate_volume
     };
     let at = locate(&disks, &resolved)
+        .and_then(|location| location.sparing_other_volumes(&disks, wanted, all))
         .map_err(|refusal| anyhow!("{}\nnext: {}", refusal.reason, refusal.hint))?;
     let partition = match at {
         _ if is_encrypted => encrypted::open_or_create(at, wanted).await?,
@@ -374,7 +383,7 @@ mod tests {
             data_volume.disk.serial = Some("no such disk".to_owned());
             data_volume.mount_path = mount_point.display().to_string();
             for _ in 0..2 {
-                let error = ensure_mounted(&data_volume, Instant::now())
+                let error = ensure_mounted(&data_volume, &[], Instant::now())
                     .await
                     .unwrap_err();
                 assert!(error.to_string().contains("no such disk"), "{error:#}");
@@ -389,10 +398,59 @@ mod tests {
             unmount(&mount_point, UnmountFlags::empty()).unwrap();
             assert!(!is_mounted(&mount_point));
             std::fs::create_dir(mount_point.join("data")).unwrap();
-            let error = ensure_mounted(&data_volume, Instant::now())
+            let error = ensure_mounted(&data_volume, &[], Instant::now())
                 .await
                 .unwrap_err();
             assert!(error.to_string().contains("not empty"), "{error:#}");
+        }
+
+        #[tokio::test]
+        async fn mount_point_is_never_writable_while_a_lost_disk_is_awaited() {
+            let folder = tempfile::tempdir().unwrap();
+            let mount_point = folder.path().join("place");
+            let mut data_volume = volume("a");
+            data_volume.disk.serial = Some("no such disk".to_owned());
+            data_volume.mount_path = mount_point.display().to_string();
+            let attempt = |seconds| {
+                let deadline = Instant::now() + Duration::from_secs(seconds);
+                ensure_mounted(&data_volume, &[], deadline)
+            };
+            attempt(0).await.unwrap_err();
+            // A read-only file system on a device that does not exist stands for the lost volume.
+            mount(
+                "/dev/lost",
+                &mount_point,
+                c"tmpfs",
+                MountFlags::RDONLY,
+                None,
+            )
+            .unwrap();
+            let waiting = tokio::time::timeout(Duration::from_secs(1), attempt(600)).await;
+            let written = std::fs::create_dir(mount_point.join("data"));
+            let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
+            while unmount(&mount_point, UnmountFlags::empty()).is_ok() {}
+            assert!(waiting.is_err() && written.is_err());
+            let top = top_mount_source(&mounts, &mount_point, false);
+            assert_eq!(top, Some(PLACEHOLDER_SOURCE));
+
+            // Without an earlier attempt, the path is blocked before the wait too.
+            let waiting = tokio::time::timeout(Duration::from_secs(1), attempt(600)).await;
+            let written = std::fs::create_dir(mount_point.join("data"));
+            while unmount(&mount_point, UnmountFlags::empty()).is_ok() {}
+            assert!(waiting.is_err() && written.is_err());
+        }
+
+        #[test]
+        fn only_a_write_ahead_log_counts_as_an_etcd_member_on_the_system_disk() {
+            let folder = tempfile::tempdir().unwrap();
+            std::fs::create_dir_all(folder.path().join("member/snap")).unwrap();
+            mount_placeholder(folder.path(), true).unwrap();
+            unmount(folder.path(), UnmountFlags::empty()).unwrap();
+            let logs = folder.path().join(ETCD_WAL_DIR);
+            std::fs::create_dir(&logs).unwrap();
+            std::fs::File::create(logs.join("0-0.wal")).unwrap();
+            let error = mount_placeholder(folder.path(), true).unwrap_err();
+            assert!(error.to_string().contains("etcd leave"), "{error:#}");
         }
     }
 }

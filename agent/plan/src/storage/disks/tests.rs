@@ -181,6 +181,19 @@ fn existing_volume_is_reused_and_other_data_is_erased_only_on_request() {
     assert_eq!(at("3", "data", true), Ok(VolumeLocation::ToCreate(&all[2])));
     assert!(at("1", "other", false).is_err());
     assert!(at("9", "data", true).is_err());
+    let both = [wanted("1", "other", true), wanted("1", "data", false)];
+    let erasing = at("1", "other", true).unwrap();
+    assert_eq!(
+        erasing.sparing_other_volumes(&all, &both[0], &both[..1]),
+        Ok(erasing)
+    );
+    let refusal = erasing.sparing_other_volumes(&all, &both[0], &both);
+    assert!(
+        refusal
+            .unwrap_err()
+            .reason
+            .contains("holds the volume data")
+    );
     let is_there = |serial: &str| any_disk_matches(&all, &wanted(serial, "data", false).disk);
     assert!(is_there("1") && !is_there("9"));
 }

@@ -14,6 +14,34 @@ pub enum VolumeLocation<'a> {
     ToCreate(&'a Disk),
 }
 
+impl VolumeLocation<'_> {
+    /// Refuses to create `wanted` on a disk that holds another of the `configured` volumes.
+    pub fn sparing_other_volumes(
+        self,
+        disks: &[Disk],
+        wanted: &DataVolume,
+        configured: &[DataVolume],
+    ) -> Result<Self, DiskSelectionError> {
+        let Self::ToCreate(disk) = self else {
+            return Ok(self);
+        };
+        let mut others = configured.iter().filter(|other| other.name != wanted.name);
+        let is_on_disk =
+            |other: &&DataVolume| disk.partitions.iter().any(|part| part.name == other.name);
+        match others.find(is_on_disk) {
+            None => Ok(self),
+            Some(other) => Err(refusal_with_disk_list(
+                disks,
+                &format!(
+                    "cannot create the data volume on disk {}: the disk holds the volume {}",
+                    disk.path, other.name
+                ),
+                "each volume needs its own disk: select another disk",
+            )),
+        }
+    }
+}
+
 /// Finds the partition of a data volume, or the disk on which to create it. `wanted.disk.path` must
 /// be the device itself, not a symlink.
 pub fn locate_volume<'a>(
