@@ -1,5 +1,6 @@
 //! Finds the disks that CSI drivers have attached for pods. A hypervisor's volume looks like any local disk.
 
+use std::io::Read;
 use std::path::Path;
 
 use super::{BlockDevice, find_nvme_transport};
@@ -7,6 +8,9 @@ use super::{BlockDevice, find_nvme_transport};
 const KUBELET_DIR: &str = "/var/lib/kubelet/";
 
 const SAN_TRANSPORTS: [&str; 2] = ["fc", "fcoe"];
+
+/// LVM starts to write a group's metadata, as text, within this part of each physical volume.
+const LVM_METADATA_BYTES: u64 = 1 << 20;
 
 /// Returns the paths of the disks of which any part is mounted or mapped as a CSI volume.
 pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
@@ -24,7 +28,10 @@ pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<Stri
 pub(super) fn find_disks_to_keep(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
     let mapped: Vec<_> = mountinfo.lines().filter_map(mapped_device).collect();
     let kept = disks.iter().filter(|disk| {
-        is_used_without_lvm(disk, &mapped) || (has_part(disk, &is_pooled) && is_on_san(disk))
+        let may_be_shared = || {
+            is_on_san(disk) || has_other_path(disk, disks) || has_part(disk, &is_in_shared_group)
+        };
+        is_used_without_lvm(disk, &mapped) || (has_part(disk, &is_pooled) && may_be_shared())
     });
     kept.map(|disk| disk.path.clone()).collect()
 }
@@ -52,6 +59,33 @@ fn is_on_san(disk: &BlockDevice) -> bool {
     SAN_TRANSPORTS.contains(&disk.tran.as_deref().unwrap_or_default())
         || has_part(disk, &|part| part.r#type == "mpath")
         || find_nvme_transport(&in_sysfs, &SAN_TRANSPORTS).is_some()
+}
+
+fn has_other_path(disk: &BlockDevice, all: &[BlockDevice]) -> bool {
+    let has_wwn = disk.wwn.as_ref().is_some_and(|wwn| !wwn.trim().is_empty());
+    has_wwn
+        && all.iter().any(|other| {
+            other.path != disk.path
+                && (&other.wwn, &other.serial, other.size) == (&disk.wwn, &disk.serial, disk.size)
+        })
+}
+
+/// Whether the device's volume group uses a cluster lock manager, or belongs to a host with a system
+/// ID. Machines have no system ID. The LVM tools are an optional extension, so this reads the device.
+fn is_in_shared_group(device: &BlockDevice) -> bool {
+    if device.fstype.as_deref() != Some("LVM2_member") {
+        return false;
+    }
+    let mut start = Vec::new();
+    let read = std::fs::File::open(&device.path)
+        .and_then(|file| file.take(LVM_METADATA_BYTES).read_to_end(&mut start));
+    read.is_ok()
+        && String::from_utf8_lossy(&start).lines().any(|line| {
+            matches!(
+                line.trim().split_once(" = "),
+                Some(("lock_type" | "system_id", value)) if value != "\"\"" && value != "\"none\""
+            )
+        })
 }
 
 /// Whether kubelet stages or publishes CSI volumes at this path.
@@ -109,6 +143,28 @@ mod tests {
         ]);
         let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
         assert_eq!(find_disks_to_keep(&disks, ""), ["/dev/sdb", "/dev/sdc"]);
+    }
+
+    #[test]
+    fn reset_keeps_a_volume_group_with_two_paths_a_lock_manager_or_a_system_id() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = |name: &str, wwn: &str, setting: &str| {
+            let path = folder.path().join(name);
+            let metadata = format!("\0\0data {{\nseqno = 1\n{setting}\n}}\n");
+            crate::durable::write_atomically(&path, metadata.as_bytes(), 0o600).unwrap();
+            json!({"kname": name, "path": path, "type": "disk", "ro": false, "fstype": "LVM2_member", "wwn": wwn})
+        };
+        let disks = json!([
+            member("first-path", "0x1", ""),
+            member("second-path", "0x1", ""),
+            member("locked", "0x2", "lock_type = \"sanlock\""),
+            member("foreign", "0x3", "system_id = \"other-host\""),
+            member("local", "", "system_id = \"\""),
+            member("unlocked", "", "lock_type = \"none\""),
+        ]);
+        let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
+        let kept: Vec<_> = disks[..4].iter().map(|disk| disk.path.clone()).collect();
+        assert_eq!(find_disks_to_keep(&disks, ""), kept);
     }
 
     #[test]
