@@ -30,7 +30,6 @@ use crate::failure::Failure;
 use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
 use crate::target::{ContextNode, Target};
-pub(crate) use charts::hook_warnings;
 use checks::ClusterChecks;
 pub use checks::{MOVE_ENDPOINT_HINT, removed_machine_at};
 pub use configs::{ConfigSummary, MachineConfigs};

@@ -53,7 +53,7 @@ pub fn removed_apis(minor: u16) -> Vec<RemovedApi> {
         .collect()
 }
 
-/// Returns `GROUP/VERSION/KIND` for each stable API of Kubernetes 1.`minor` outside the core group.
+/// Returns `GROUP/VERSION` and `GROUP/VERSION/KIND` for each stable API of Kubernetes 1.`minor` outside the core group.
 #[must_use]
 pub fn stable_api_kinds(minor: u16) -> Vec<String> {
     let kind = |line: &str| {
@@ -61,14 +61,30 @@ pub fn stable_api_kinds(minor: u16) -> Vec<String> {
         let (api_version, kind) = (words.next()?, words.nth(1)?);
         let is_stable = !api_version.contains("alpha") && !api_version.contains("beta");
         (is_stable && words.any(|word| word.parse() == Ok(minor)))
-            .then(|| format!("{api_version}/{kind}"))
+            .then(|| [api_version.to_owned(), format!("{api_version}/{kind}")])
     };
-    API_TABLE.lines().filter_map(kind).collect()
+    let all: std::collections::BTreeSet<_> = API_TABLE.lines().filter_map(kind).flatten().collect();
+    all.into_iter().collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stable_apis_are_listed_with_and_without_their_kind() {
+        let apis = stable_api_kinds(37);
+        for api in [
+            "apiregistration.k8s.io/v1",
+            "apiregistration.k8s.io/v1/APIService",
+        ] {
+            assert_eq!(
+                apis.iter().filter(|listed| *listed == api).count(),
+                1,
+                "{api}"
+            );
+        }
+    }
 
     #[test]
     fn removed_api_table_marks_which_resources_have_no_other_api_version() {

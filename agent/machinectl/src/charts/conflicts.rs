@@ -10,13 +10,20 @@ use super::record::Chart;
 
 /// Returns the first chart that renders an earlier chart's object differently, and the error.
 pub(crate) fn between_charts<'a>(charts: &[&'a Chart]) -> Option<(&'a str, ValueError)> {
-    let mut seen = BTreeMap::new();
+    let (mut seen, cluster_scoped) = (BTreeMap::new(), cluster_scoped_kinds(charts));
     for &chart in charts {
         let name = chart.record.name.as_str();
         for object in &chart.content.objects {
-            if let Some((earlier, body)) = seen.insert(identity(&object.body), (name, &object.body))
+            let mut body = object.body.clone();
+            if cluster_scoped.contains(&(identity(&body).0, &object.body["kind"]))
+                && let Some(metadata) = body["metadata"].as_object_mut()
+            {
+                metadata.shift_remove("namespace");
+            }
+            if let Some((earlier, earlier_body)) =
+                seen.insert(identity(&body), (name, body.clone()))
                 && earlier != name
-                && *body != object.body
+                && earlier_body != body
             {
                 let message = format!(
                     "charts {earlier} and {name} both render {}, with different content",
@@ -28,6 +35,17 @@ pub(crate) fn between_charts<'a>(charts: &[&'a Chart]) -> Option<(&'a str, Value
         }
     }
     None
+}
+
+/// Returns the group and kind of each custom resource without a namespace that the charts define.
+fn cluster_scoped_kinds<'a>(charts: &[&'a Chart]) -> Vec<(String, &'a Value)> {
+    let objects = charts.iter().flat_map(|chart| &chart.content.objects);
+    objects
+        .filter(|object| object.body["kind"] == "CustomResourceDefinition")
+        .map(|object| &object.body["spec"])
+        .filter(|spec| spec["scope"] == "Cluster")
+        .filter_map(|spec| Some((spec["group"].as_str()?.to_owned(), &spec["names"]["kind"])))
+        .collect()
 }
 
 pub(crate) fn builtin_warning(chart: &Chart, config: &MachineConfig) -> Option<String> {

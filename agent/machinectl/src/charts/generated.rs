@@ -75,6 +75,20 @@ pub(crate) fn rename_warning(old: &Chart, new: &Chart) -> Option<String> {
     ))
 }
 
+/// Warns about each file or URL in which the random part could not be told from the fixed text.
+pub(super) fn opaque_field_warnings(content: &ChartContent) -> impl Iterator<Item = String> {
+    content.objects.iter().flat_map(|object| {
+        let fields = object.generated.iter().filter(|(_, field)| {
+            let has_settings = |text: &str| text.trim_end().contains('\n') || text.contains("://");
+            field.is_opaque && field.random_parts().any(has_settings)
+        });
+        fields.map(|(path, _)| format!(
+            "the whole of [{}]{path} counts as generated, so later changes to its other settings are not applied; set the random value in an encrypted values file",
+            object.id
+        ))
+    })
+}
+
 /// Names the generated fields for which `other` has neither the field nor the value.
 fn fields_only_in(content: &ChartContent, other: &ChartContent) -> Vec<String> {
     let known: Vec<_> = other
@@ -147,12 +161,13 @@ fn write_generated(object: &mut ChartObject, replace: impl Fn(&str, &str) -> Opt
 }
 
 /// Charts restart pods through an annotation with the SHA-256 of a Secret. If the Secret has a
-/// generated value, the checksum is random too, but must still follow the Secret's other values.
+/// generated value, the checksum is random too, but must still follow the Secret's other values
+/// and the ConfigMaps, which the same checksum may cover.
 fn update_checksums(content: &mut ChartContent) {
     let sources = content
         .objects
         .iter()
-        .filter(|object| !object.generated.is_empty());
+        .filter(|object| !object.generated.is_empty() || object.body["kind"] == "ConfigMap");
     let data: Vec<_> = sources
         .flat_map(|object| [object.body.get("data"), object.body.get("stringData")])
         .flatten()

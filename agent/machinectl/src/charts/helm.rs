@@ -170,9 +170,22 @@ fn run(command: Command, input: &str, timeout: Duration, hint: &str) -> Result<S
     Err(ValueError::new(format!(
         "helm failed ({}): {}",
         output.status,
-        lines.join(" ")
+        without_url_credentials(&lines.join(" "))
     ))
     .with_hint(hint))
+}
+
+/// Removes `USER:PASSWORD@` from each URL in the message.
+fn without_url_credentials(message: &str) -> String {
+    let words = message.split(' ').map(|word| {
+        let parts = word.split_once("://");
+        let parts = parts.and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+        match parts {
+            Some((scheme, host)) if !host.starts_with("sha256:") => format!("{scheme}://{host}"),
+            _ => word.to_owned(),
+        }
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 async fn communicate(
@@ -199,6 +212,23 @@ async fn communicate(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn error_does_not_show_the_password_of_a_repository() {
+        let mut command = Command::new("sh");
+        command.args([
+            "-c",
+            "echo 'Error: get \"https://ann:p@ss/1@a.example/x\" failed' >&2; false",
+        ]);
+        let error = run(command, "", HELM_TIMEOUT, "").unwrap_err();
+        assert!(
+            error
+                .message
+                .ends_with("get \"https://a.example/x\" failed"),
+            "{}",
+            error.message
+        );
+    }
 
     #[test]
     fn hanging_or_missing_helm_is_reported() {

@@ -49,6 +49,7 @@ pub(super) fn parse(text: &str, namespace: &str) -> Result<ChartContent, ValueEr
         }
         check_object(&body).map_err(|error| name_template(part, error))?;
         set_namespace(&mut body, namespace);
+        drop_overridden_variables(&mut body).map_err(|error| name_template(part, error))?;
         let id = format_kind_and_name(&body);
         content
             .objects
@@ -150,12 +151,65 @@ fn set_namespace(body: &mut Value, namespace: &str) {
     }
 }
 
+/// Keeps only the last of a container's variables with the same name, which is the one that the
+/// container sees. Server-side apply refuses duplicates.
+fn drop_overridden_variables(body: &mut Value) -> Result<(), ValueError> {
+    let id = format_kind_and_name(body);
+    for pod in [
+        "/spec",
+        "/spec/template/spec",
+        "/spec/jobTemplate/spec/template/spec",
+    ] {
+        for list in ["containers", "initContainers"] {
+            let containers = body.pointer_mut(&format!("{pod}/{list}"));
+            for container in containers
+                .and_then(Value::as_array_mut)
+                .into_iter()
+                .flatten()
+            {
+                let Some(variables) = container.get_mut("env").and_then(Value::as_array_mut) else {
+                    continue;
+                };
+                *variables = last_of_each_name(variables).map_err(|name| {
+                    ValueError::new(format!(
+                        "{id} sets the variable {name} twice, and uses its first value"
+                    ))
+                    .with_hint("server-side apply refuses duplicates: set the variable only once")
+                })?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fails with a variable's name if another value refers to a value that would be dropped.
+fn last_of_each_name(variables: &[Value]) -> Result<Vec<Value>, String> {
+    let mut kept = Vec::new();
+    for (index, variable) in variables.iter().enumerate() {
+        let (name, later) = (
+            variable["name"].as_str().unwrap_or_default(),
+            &variables[index + 1..],
+        );
+        let Some(next) = later.iter().position(|other| other["name"] == name) else {
+            kept.push(variable.clone());
+            continue;
+        };
+        let mut values = later[..=next]
+            .iter()
+            .filter_map(|other| other["value"].as_str());
+        if values.any(|value| value.contains(&format!("$({name})"))) {
+            return Err(name.to_owned());
+        }
+    }
+    Ok(kept)
+}
+
 fn hooks(body: &Value) -> Option<&str> {
     body["metadata"]["annotations"]["helm.sh/hook"].as_str()
 }
 
 fn has_hook(body: &Value, event: &str) -> bool {
-    hooks(body).is_some_and(|events| events.contains(event))
+    hooks(body).is_some_and(|events| events.to_lowercase().contains(event))
 }
 
 fn is_hook_job(body: &Value) -> bool {
@@ -189,11 +243,25 @@ pub(super) fn name_hook_jobs(
     Ok(())
 }
 
+/// Warns about each Job whose name seems to contain `.Release.Revision`, which is always 1.
+pub(super) fn revision_job_warnings(content: &ChartContent) -> impl Iterator<Item = String> {
+    let jobs = content.objects.iter().filter(|object| {
+        let name = object.body["metadata"]["name"].as_str().unwrap_or_default();
+        object.body["kind"] == "Job" && !is_hook_job(&object.body) && name.ends_with("-1")
+    });
+    jobs.map(|job| format!(
+        "{} keeps its name, because the release's revision is always 1; delete the Job before you apply a change to it",
+        job.id
+    ))
+}
+
 /// Whether the object gets Helm's release annotations. Helm adopts such an object, and machines
 /// never delete it. Annotating a hook Job would run the Job again if it has been cleaned up.
 pub(super) fn is_left_to_helm(body: &Value, released: bool) -> bool {
     (released && !is_hook_job(body))
-        || body["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+        || body["metadata"]["annotations"]["helm.sh/resource-policy"]
+            .as_str()
+            .is_some_and(|policy| policy.trim().eq_ignore_ascii_case("keep"))
 }
 
 pub(super) fn mark_ownership(body: &mut Value, release: &str, namespace: &str, released: bool) {

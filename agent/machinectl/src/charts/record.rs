@@ -127,6 +127,17 @@ pub(crate) fn manifests(charts: &[&Chart]) -> Vec<Secret> {
 }
 
 impl Chart {
+    /// Returns a warning for each part of the chart that does not behave as under Helm.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let hooks = self.content.skipped_hooks.iter();
+        hooks
+            .map(|hook| format!("the upgrade hook {hook} is not applied"))
+            .chain(objects::revision_job_warnings(&self.content))
+            .chain(super::generated::opaque_field_warnings(&self.content))
+            .map(|text| format!("chart {}: {text}", self.record.name))
+            .collect()
+    }
+
     /// Creates a record. The returned content is exactly what a later run decodes.
     pub(super) fn encode(
         name: &str,

@@ -1,3 +1,4 @@
+mod like_helm;
 mod mistakes;
 mod real;
 

@@ -24,7 +24,7 @@ impl ClusterFile {
             charts.push(self.render_chart(entry, None, Regenerate::Nothing)?);
         }
         self.config_warnings
-            .extend(charts.iter().flat_map(hook_warnings));
+            .extend(charts.iter().flat_map(Chart::warnings));
         for chart in &charts {
             let warning = self.builtin_warning(chart);
             self.config_warnings.extend(warning);
@@ -136,17 +136,4 @@ impl ClusterFile {
         self.configs.set_chart_manifests(manifests);
         Ok(())
     }
-}
-
-/// Returns a warning for each hook that Helm would run during an upgrade.
-pub(crate) fn hook_warnings(chart: &Chart) -> Vec<String> {
-    let hooks = chart.content.skipped_hooks.iter();
-    hooks
-        .map(|hook| {
-            format!(
-                "chart {}: the upgrade hook {hook} is not applied",
-                chart.record.name
-            )
-        })
-        .collect()
 }

@@ -10,7 +10,7 @@ use super::{ManagedCluster, survey, takeover};
 use crate::args::ClusterPlanArgs;
 use crate::charts::record::{Chart, ChartRecord};
 use crate::charts::{Regenerate, changes, expiry_warning, rename_warning};
-use crate::cluster_file::{ClusterFile, hook_warnings};
+use crate::cluster_file::ClusterFile;
 use crate::failure::Failure;
 
 /// Limits the surveys for one plan. Another survey is needed each time a newer record is found.
@@ -178,7 +178,8 @@ impl ManagedCluster {
                     plan.check_generated_values(&survey, &chart.record);
                 }
                 if !chart.record.released {
-                    let warnings = hook_warnings(chart)
+                    let warnings = chart
+                        .warnings()
                         .into_iter()
                         .chain(self.file.builtin_warning(chart))
                         .chain(expiry_warning(chart, jiff::Timestamp::now()));
