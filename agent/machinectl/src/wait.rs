@@ -6,6 +6,7 @@ mod dns;
 mod poll;
 mod progress;
 mod status_lines;
+mod tolerance;
 
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ pub use deadline::{OperationDeadline, OperationTimeout};
 pub use dns::until_cluster_dns_is_ready;
 pub use poll::PollOutcome;
 pub use progress::{ProgressPrinter, hide_in_progress_lines, set_verbose_progress};
+pub use tolerance::Tolerance;
 
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
@@ -75,8 +77,28 @@ pub async fn until_goal_with_printer(
     timeout: Duration,
     progress: &mut ProgressPrinter,
 ) -> Result<WaitOutcome, Failure> {
+    until_goal_tolerating(
+        session,
+        target,
+        goal,
+        Tolerance::default(),
+        timeout,
+        progress,
+    )
+    .await
+}
+
+/// Waits like [`until_goal_with_printer`], but not for the end of the tolerated problems.
+pub async fn until_goal_tolerating(
+    session: &Session,
+    target: &Target,
+    goal: WaitGoal,
+    tolerance: Tolerance,
+    timeout: Duration,
+    progress: &mut ProgressPrinter,
+) -> Result<WaitOutcome, Failure> {
     let mut last = None;
-    let polling = poll_until_goal(session, target, goal, progress, &mut last);
+    let polling = poll_until_goal(session, target, goal, tolerance, progress, &mut last);
     match tokio::time::timeout(timeout, polling).await {
         Ok(result) => result,
         Err(_) => {
@@ -98,6 +120,7 @@ async fn poll_until_goal(
     session: &Session,
     target: &Target,
     goal: WaitGoal,
+    tolerance: Tolerance,
     progress: &mut ProgressPrinter,
     last: &mut Option<StatusResponse>,
 ) -> Result<WaitOutcome, Failure> {
@@ -112,8 +135,9 @@ async fn poll_until_goal(
             Ok(status) => {
                 progress.print_resolved("connection", "up");
                 progress.print_status_changes(&status);
-                ensure_fully_applied(target, goal, &status)?;
-                if let Some(reached) = check_goal(goal, &status) {
+                let tolerated = tolerance.apply_to(&status);
+                ensure_fully_applied(target, goal, &tolerated)?;
+                if let Some(reached) = check_goal(goal, &tolerated) {
                     return Ok(reached);
                 }
                 ensure_not_reverted(target, goal, last.as_ref(), &status)?;

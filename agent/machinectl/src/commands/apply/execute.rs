@@ -20,7 +20,7 @@ use crate::commands::{power, reset, rollout};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::target::Target;
-use crate::wait::{self, PollOutcome, ProgressPrinter, WaitGoal, WaitOutcome};
+use crate::wait::{self, PollOutcome, ProgressPrinter, Tolerance, WaitGoal, WaitOutcome};
 
 /// How long a refused removal is retried. After a machine fails, etcd elects a leader within
 /// seconds, and Kubernetes marks the Node as not Ready after about a minute.
@@ -215,8 +215,22 @@ impl Executor<'_> {
         let remaining = || self.args.timeout.saturating_sub(started.elapsed());
         let progress = &mut ProgressPrinter::new(target.label());
         let applied = WaitGoal::Applied(generation);
+        // The next survey finds a problem that remains, and a later step waits for its end.
+        let tolerance = if self.plan.is_adding_machines() {
+            Tolerance::BEFORE_ENROLMENT
+        } else {
+            self.cluster.tolerance_of(target.label())
+        };
         // A machine still waits for a bootstrap until it has found the bootstrapped machine.
-        while wait::until_goal_with_printer(session, target, applied, remaining(), progress).await?
+        while wait::until_goal_tolerating(
+            session,
+            target,
+            applied,
+            tolerance,
+            remaining(),
+            progress,
+        )
+        .await?
             == WaitOutcome::NeedsBootstrap
         {
             progress
@@ -224,7 +238,8 @@ impl Executor<'_> {
                 .await;
         }
         if self.cluster.expects_ready(target.label()) {
-            wait::until_goal_with_printer(session, target, WaitGoal::Ready, remaining(), progress)
+            let ready = WaitGoal::Ready;
+            wait::until_goal_tolerating(session, target, ready, tolerance, remaining(), progress)
                 .await?;
         }
         Ok(())

@@ -98,6 +98,8 @@ pub(super) struct ConfiguredMachine {
     pub(super) is_in_takeover: bool,
     /// Whether the whole config has taken effect and, if that is expected, the node is Ready.
     pub(super) is_healthy: bool,
+    /// Whether the machine is healthy, or lacks only what another machine's pods may provide.
+    pub(super) allows_enrolments: bool,
     /// The fields of the active config, as additions to an empty config. Empty on a healthy machine.
     pub(super) suspect_fields: Vec<FieldChange>,
     /// The parts of the active config that the machine could not apply.

@@ -194,6 +194,12 @@ impl Plan {
         }
     }
 
+    /// Whether the plan bootstraps the cluster, or enrols a machine before any rollout.
+    pub(super) fn is_adding_machines(&self) -> bool {
+        let phases = Phase::EnrolControlPlanes..=Phase::EnrolWorkers;
+        self.steps.iter().any(|step| phases.contains(&step.phase))
+    }
+
     /// Whether any step changes a machine or the cluster.
     pub(super) fn has_changes(&self) -> bool {
         self.steps.iter().any(|step| step.action != Action::Wait)

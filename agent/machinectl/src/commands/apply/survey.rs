@@ -180,6 +180,15 @@ impl ManagedCluster {
             .summary(name)
             .is_some_and(|summary| summary.expects_ready)
     }
+
+    /// Returns the problems that a healthy machine may have. If the cluster file has no pod network,
+    /// the user installs one after `apply`.
+    pub(super) fn tolerance_of(&self, name: &str) -> wait::Tolerance {
+        wait::Tolerance {
+            missing_pod_network: !self.expects_ready(name),
+            refused_objects: false,
+        }
+    }
 }
 
 async fn survey_machines(
@@ -343,7 +352,13 @@ async fn observe(
         })
         .map(|text| cluster.file.definition.scrub(text))
         .collect();
-    let is_ready = status.node_ready || !cluster.expects_ready(&entry.name);
+    let works_with = |tolerance: wait::Tolerance| {
+        let status = tolerance.apply_to(&status);
+        let is_ready = status.node_ready || !cluster.expects_ready(&entry.name);
+        status.settled && is_ready && not_applied.is_empty()
+    };
+    let is_healthy = works_with(cluster.tolerance_of(&entry.name));
+    let allows_enrolments = works_with(wait::Tolerance::BEFORE_ENROLMENT);
     let scrub = |text: &String| cluster.file.definition.scrub(text.clone());
     let stored = Box::pin(compare::StoredConfig::fetch(link)).await?;
     let architecture = Box::pin(ArchitectureSupport::query(link)).await?;
@@ -363,7 +378,8 @@ async fn observe(
         has_joined,
         is_in_takeover: machine_config_as_json(&stored.text)
             .is_some_and(|config| config["cluster"]["takeover"].is_object()),
-        is_healthy: status.settled && is_ready && not_applied.is_empty(),
+        is_healthy,
+        allows_enrolments,
         not_applied,
         pending_reboot: status.next_boot.iter().map(scrub).collect(),
         reset_operation: status

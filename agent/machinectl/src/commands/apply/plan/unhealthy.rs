@@ -76,9 +76,11 @@ impl Planner<'_> {
     }
 
     /// Moves each wait to the first phase that depends on it. Every step depends on healthy control
-    /// planes. Config updates and the reboots of other machines depend on healthy workers.
+    /// planes. Config updates and the reboots of other machines depend on healthy workers. No
+    /// enrolment depends on a pod network or a webhook, which may need the new machine.
     pub(super) fn postpone_needless_waits(&mut self) {
         let (workers, has_changes) = (worker_names(self.survey), self.plan.has_changes());
+        let (survey, is_adding_machines) = (self.survey, self.plan.is_adding_machines());
         let steps = &mut self.plan.steps;
         let last_update = steps
             .iter()
@@ -86,6 +88,16 @@ impl Planner<'_> {
         let reboots = steps.iter().filter(|step| step.action == Action::Reboot);
         let rebooted: BTreeSet<_> = reboots.filter_map(|step| step.machine.clone()).collect();
         for (index, step) in steps.iter_mut().enumerate() {
+            let found = step
+                .machine_in(survey)
+                .and_then(SurveyedMachine::configured);
+            if step.action == Action::Wait
+                && is_adding_machines
+                && found.is_some_and(|found| found.allows_enrolments)
+            {
+                step.phase = Phase::FinalWait;
+                continue;
+            }
             let precedes_update = last_update.is_some_and(|last| index < last);
             if step.action != Action::Wait
                 || precedes_update

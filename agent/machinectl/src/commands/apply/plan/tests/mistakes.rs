@@ -188,3 +188,17 @@ fn secrets_that_no_control_plane_accepts_enrol_nothing() {
     world.enrol("c2");
     assert_eq!(world.steps(), "Enrol w3");
 }
+
+#[test]
+fn control_plane_that_waits_for_a_webhook_holds_back_no_enrolment() {
+    let mut world = World::running("cp1");
+    world.add("w1");
+    world.configured("cp1").is_healthy = false;
+    let actions = |world: &World| -> Vec<_> {
+        let steps = world.plan().steps.into_iter();
+        steps.map(|step| step.action).collect()
+    };
+    assert_eq!(actions(&world), [Action::Wait, Action::Enrol]);
+    world.configured("cp1").allows_enrolments = true;
+    assert_eq!(actions(&world), [Action::Enrol, Action::Wait]);
+}
