@@ -33,6 +33,9 @@ func TestOnlyChangedIDsReplaceMachinesAndQuorumIsKept(t *testing.T) {
 		{"c1=a c2 c3 w1=a w2=a", "c1=b c2 c3 w1=b w2=b", "", "c1 w1 w2", true},
 		{"c1=a c2=a c3", "c1=b c2=b c3", "", "c1 c2", false},
 		{"c1=a", "c1=b c2 c3", "", "c1", false},
+		// After a recovery: one run without instance IDs, and then one with the new IDs.
+		{"c1=a c2=a c3=a", "c1 c2 c3", "", "", true},
+		{"c1 c2 c3", "c1=b c2=b c3=b", "", "", true},
 		{"c1=a e1", "c1=b e1", "", "c1", true},
 		{"c1=a e1=a e2 e3", "c1=b e1=b e2 e3", "", "c1 e1", false},
 		{"c1=a c2 c3", "c1=b c2", "c3", "c1", false},

@@ -77,6 +77,8 @@ func (t *Transition) MarkGone(names []string) {
 	}
 }
 
+const recoveryHint = "If the quorum is already lost, create the VMs with -target, restore a backup with machinectl, and apply once without instance_ids"
+
 // CheckQuorum refuses a transition that discards the disks of too many etcd members.
 func (t Transition) CheckQuorum() error {
 	var lost []string
@@ -92,13 +94,13 @@ func (t Transition) CheckQuorum() error {
 		}
 	}
 	if len(lost) > 1 {
-		return fmt.Errorf("more than one control plane or etcd machine would be replaced or declared gone: %s. That can destroy the cluster's data. Change one machine per run. An instance ID that is unknown while planning counts as changed. To upgrade the OS, set release in the definition and use ignore_changes on the VMs' image", strings.Join(lost, ", "))
+		return fmt.Errorf("more than one control plane or etcd machine would be replaced or declared gone: %s. That can destroy the cluster's data. Change one machine per run. An instance ID that is unknown while planning counts as changed. To upgrade the OS, set release in the definition and use ignore_changes on the VMs' image. %s", strings.Join(lost, ", "), recoveryHint)
 	}
 	for _, name := range t.Replaced {
 		role := t.previous.Machines[name].Role
 		runsEtcd := role == "etcd" || (role == "controlplane" && roleCounts["etcd"] == 0)
 		if runsEtcd && roleCounts[role] < minMembersForReplacement {
-			return fmt.Errorf("replacing %s would lose etcd's quorum, because the cluster has fewer than %d machines with the role %s. Add a machine under a new name, and then remove %[1]s", name, minMembersForReplacement, role)
+			return fmt.Errorf("replacing %s would lose etcd's quorum, because the cluster has fewer than %d machines with the role %s. Add a machine under a new name, and then remove %[1]s. %[4]s", name, minMembersForReplacement, role, recoveryHint)
 		}
 	}
 	return nil

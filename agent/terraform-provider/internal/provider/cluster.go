@@ -168,9 +168,7 @@ func (r *clusterResource) refresh(ctx context.Context, model *clusterModel, diag
 		diags.AddWarning("Cannot refresh cluster "+name, err.Error())
 		return nil
 	}
-	if len(report.Skipped) > 0 {
-		diags.AddWarning("Cannot check every machine of cluster "+name, strings.TrimSpace(cluster.DescribeProblems(report)))
-	}
+	warnAboutProblems(name, report, diags)
 	pending := report.NeedsReboot()
 	model.NeedsReboot = stringList(pending)
 	if len(pending) > 0 && !model.Reboot.ValueBool() {
@@ -178,4 +176,15 @@ func (r *clusterResource) refresh(ctx context.Context, model *clusterModel, diag
 			"Some settings take effect only after a reboot of "+strings.Join(pending, ", ")+". Set reboot = true to reboot these machines one at a time.")
 	}
 	return report
+}
+
+// warnAboutProblems runs on every refresh, because a plan without changes has no preview that could
+// show a warning, such as a certificate that expires soon.
+func warnAboutProblems(name string, report *machinectl.Report, diags *diag.Diagnostics) {
+	switch {
+	case len(report.Skipped) > 0:
+		diags.AddWarning("Cannot check every machine of cluster "+name, strings.TrimSpace(cluster.DescribeProblems(report)))
+	case len(report.Warnings) > 0:
+		diags.AddWarning("Cluster "+name+" has warnings", strings.Join(report.Warnings, "\n"))
+	}
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/attr"
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/types"
+
+	"machined/terraform-provider/internal/machinectl"
 )
 
 func TestInvalidSecretsSettingsAreRefusedWithoutQuotingThem(t *testing.T) {
@@ -48,5 +50,16 @@ func TestRenameAndUnknownMapOfIDsAreRefused(t *testing.T) {
 		if checkedTransition(state, plan, &diags); len(diags) != 1 || diags[0].Summary() != want {
 			t.Errorf("expected %q, got %v", want, diags)
 		}
+	}
+}
+
+func TestRefreshShowsWarningsWithoutSkippedMachines(t *testing.T) {
+	var diags diag.Diagnostics
+	if warnAboutProblems("a", &machinectl.Report{}, &diags); len(diags) != 0 {
+		t.Errorf("expected no warning, got %v", diags)
+	}
+	warnAboutProblems("a", &machinectl.Report{Warnings: []string{"a certificate expires"}}, &diags)
+	if len(diags) != 1 || diags[0].Detail() != "a certificate expires" {
+		t.Errorf("expected the warning, got %v", diags)
 	}
 }
