@@ -64,7 +64,10 @@ fn settings_that_need_hardware_or_the_kernel_are_refused_by_name() {
             "install: {disk: {serial: a}, mirror: {serial: b}}",
             "install.mirror",
         ),
-        ("volumes: [{name: data, disk: {serial: a}}]", "volumes"),
+        (
+            "volumes: [{name: data, disk: {serial: a}, mountPath: /var/mnt/a}]",
+            "volumes",
+        ),
         ("iscsi: {enabled: true}", "iscsi"),
         ("swap: {size: 1GiB}", "swap"),
         ("kernelModules: [dummy]", "kernelModules"),

@@ -143,7 +143,7 @@ const EXAMPLES: &[CommandExamples] = &[
     ]),
     ("context remove", &["machinectl context remove demo"]),
     ("cluster", &["machinectl cluster create --image machined-image.tar.gz", "machinectl cluster list", "machinectl cluster destroy"]),
-    ("cluster create", &["machinectl cluster create --image machined-image.tar.gz", "machinectl cluster create three --control-planes 3 --workers 1 --backend container --image machined-image.tar.gz"]),
+    ("cluster create", &["machinectl cluster create --image machined-image.tar.gz", "machinectl cluster create three --backend container --control-planes 3 --workers 1"]),
     ("cluster add", &["machinectl cluster add local w2", "machinectl cluster add local cp4 --role controlplane"]),
     ("cluster stop", &["machinectl cluster stop local", "machinectl cluster stop local cp1"]),
     ("cluster start", &["machinectl cluster start local", "machinectl cluster start local w1 --wipe"]),

@@ -8,7 +8,7 @@ machine:
     disk: {serial: S64GNX0T123456, wwn: eui.0025385b71b0a2f1, path: /dev/nvme0n1}
     mirror: {model: "Samsung SSD 9*", size: ">= 400 GB", wwn: eui.0025385b71b0a2f2, path: /dev/nvme1n1}
   volumes:
-    - {name: one, disk: {path: /dev/nvme1n1}, mountPath: /var/mnt/one}
+    - {name: one, disk: {path: /dev/nvme2n1}, mountPath: /var/mnt/one}
     - {name: two, disk: {model: "Samsung*", size: ">= 1TB"}, mountPath: /var/mnt/two}
   network:
     interfaces:

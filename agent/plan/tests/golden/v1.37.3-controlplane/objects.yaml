@@ -614,6 +614,8 @@ spec:
             path: /ready
             port: 8181
             scheme: HTTP
+          periodSeconds: 1
+          failureThreshold: 30
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
