@@ -1,7 +1,7 @@
-//! Tests that `apply --bootstrap` enrols a worker although the control plane waits for workloads.
+//! Tests that `apply` enrols a worker although the control plane waits for workloads.
 
 use anyhow::ensure;
-use qemu_tests::{ContainerCluster, TestDir, until};
+use qemu_tests::{ContainerCluster, TestDir};
 
 /// A webhook without pods, an object that needs the webhook, and a later object that does not.
 const BLOCKED_MANIFESTS: &str = r#"  cluster:
@@ -14,18 +14,12 @@ const BLOCKED_MANIFESTS: &str = r#"  cluster:
       - '{apiVersion: v1, kind: ConfigMap, metadata: {name: later, namespace: default}}'
 "#;
 
-/// Returns a cluster whose control plane and worker both wait for a config.
-fn unconfigured_cluster(test_dir: &TestDir) -> anyhow::Result<ContainerCluster<'_>> {
-    let cluster = ContainerCluster::create(test_dir.path(), &[])?;
-    cluster.machinectl(&["reset", "-n", "cp1", "--yes", "--force"])?;
-    cluster.machinectl(&["cluster", "add", "local", "w1"])?;
-    Ok(cluster)
-}
-
 #[test]
 fn bootstrap_finishes_without_a_pod_network() -> anyhow::Result<()> {
     let test_dir = TestDir::new("container-no-network")?;
-    let cluster = unconfigured_cluster(&test_dir)?;
+    let cluster = ContainerCluster::create(test_dir.path(), &[])?;
+    cluster.machinectl(&["reset", "-n", "cp1", "--yes", "--force"])?;
+    cluster.machinectl(&["cluster", "add", "local", "w1"])?;
     cluster.edit_file("  cluster:\n", "  cluster:\n    networkAddon: none\n")?;
     let file = cluster.file();
     cluster.machinectl(&["apply", "--bootstrap", "--yes", "--timeout=5m", "-f", &file])?;
@@ -45,15 +39,16 @@ fn bootstrap_finishes_without_a_pod_network() -> anyhow::Result<()> {
 #[test]
 fn refused_object_holds_back_no_enrolment_no_later_object_and_no_pruning() -> anyhow::Result<()> {
     let test_dir = TestDir::new("container-webhook")?;
-    let cluster = unconfigured_cluster(&test_dir)?;
+    let cluster = ContainerCluster::create(test_dir.path(), &[])?;
     // The API server needs a moment to activate a webhook, so the webhook is applied first.
     let (webhook, _) = BLOCKED_MANIFESTS
         .split_once("      - '{apiVersion: v1")
         .unwrap_or_default();
     cluster.edit_file("  cluster:\n", webhook)?;
     let file = cluster.file();
-    cluster.machinectl(&["apply", "--bootstrap", "--yes", "-n", "cp1", "-f", &file])?;
+    cluster.machinectl(&["apply", "--yes", "-f", &file])?;
 
+    cluster.machinectl(&["cluster", "add", "local", "w1"])?;
     cluster.edit_file(webhook, BLOCKED_MANIFESTS)?;
     let failure = cluster.failure_of(&["apply", "--yes", "--timeout=90s", "-f", &file])?;
     ensure!(
@@ -66,9 +61,7 @@ fn refused_object_holds_back_no_enrolment_no_later_object_and_no_pruning() -> an
     let objects = BLOCKED_MANIFESTS.replace(webhook, "  cluster:\n    extraManifests:\n");
     cluster.edit_file(BLOCKED_MANIFESTS, &objects)?;
     cluster.machinectl(&["apply", "--yes", "--timeout=5m", "-f", &file])?;
-    until(30, "the object", || {
-        Ok(cluster.kube(&["get", "configmap/refused"]).is_ok())
-    })?;
+    cluster.kube(&["get", "configmap/refused"])?;
     drop(cluster);
     test_dir.done();
     Ok(())
