@@ -71,11 +71,10 @@ fn container_machine_becomes_ready_on_a_host_with_cgroup_v2() -> anyhow::Result<
         refusal.contains("lacks cpu, cpuset, memory, pids"),
         "{refusal}"
     );
-    let controllers = "echo +cpu +cpuset +memory +pids | tee /sys/fs/cgroup/cgroup.subtree_control";
-    host.sh(
-        &format!("{controllers} >$MACHINECTL_CGROUP/cgroup.subtree_control"),
-        60,
-    )?;
+    for cgroup in ["/sys/fs/cgroup", "$MACHINECTL_CGROUP"] {
+        let enable = format!("echo +cpu +cpuset +memory +pids >{cgroup}/cgroup.subtree_control");
+        host.sh(&enable, 60)?;
+    }
     host.sh(
         "machinectl cluster start local && ls -d $MACHINECTL_CGROUP/machined-*",
         600,
