@@ -62,7 +62,7 @@ pub const NO_PROGRAMS: MountFlags = MountFlags::NOSUID
     .union(MountFlags::NODEV)
     .union(MountFlags::NOEXEC);
 
-/// What PID 1 needs to start systemd.
+/// The parameters with which PID 1 starts systemd.
 #[derive(Serialize, Deserialize)]
 pub struct BootSetup {
     pub uuid: String,

@@ -85,7 +85,7 @@ fn create_namespace() -> anyhow::Result<()> {
     programs::ip(&commands)?;
     // A forwarded connection with unacknowledged data ends after about 13 seconds, not 15 minutes.
     write_file("/proc/sys/net/ipv4/tcp_retries2", "5")?;
-    // Without an uplink, the gateway then answers at once that a destination is unreachable.
+    // Forwarding also makes a gateway without an uplink reply with ICMP unreachable, not drop packets.
     write_file("/proc/sys/net/ipv4/ip_forward", "1")
 }
 

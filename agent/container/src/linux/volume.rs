@@ -18,7 +18,7 @@ use super::{programs, sys};
 
 pub const LOOP_CONTROL: &str = "/dev/loop-control";
 
-/// How long the kernel may take to release a file after its file system was unmounted.
+/// The timeout for the kernel to release a loop device's file after the unmount.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often to try for a loop device, which another process can take first.

@@ -20,7 +20,7 @@ const SUBJECT: &str = "cluster DNS";
 
 const DNS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long CoreDNS may be unschedulable before the wait fails. A node keeps its `not-ready` taint
+/// The grace period for unschedulable CoreDNS pods before the wait fails. A node keeps its `not-ready` taint
 /// for a few seconds after it has become Ready.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(60);
 

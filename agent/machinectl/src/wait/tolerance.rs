@@ -4,7 +4,7 @@
 use machine_plan::formats::api_states::StageVerdict;
 use machined_proto::v1::{Stage, StatusResponse};
 
-/// The problems that do not make a wait continue. The default tolerates nothing.
+/// The problems that a wait ignores. The default tolerates nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tolerance {
     /// The node is not Ready, because no network add-on runs yet.

@@ -17,7 +17,7 @@ const READY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often DNS is checked between reconcile passes at the start of an outage.
 const OUTAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long an outage is polled. After that, only reconcile passes check DNS.
+/// The time limit for polling during a DNS outage. Afterwards, only reconcile passes check DNS.
 const OUTAGE_POLL_DURATION: Duration = Duration::from_secs(600);
 
 /// Whether this machine reports on cluster DNS. With `networkAddon: none`, CoreDNS cannot start

@@ -8,7 +8,7 @@ use crate::host::journal::to_truncated_single_line;
 
 const POD_SELECTOR: &str = "k8s-app=kube-dns";
 
-/// How many pods the first and the second request list. CoreDNS runs on every node, so a full list
+/// The `limit` of the first and the second pod list request. CoreDNS runs on every node, so a full list
 /// may be large, and in a healthy cluster a few pods are enough.
 const POD_LIST_LIMITS: [usize; 2] = [5, 100];
 

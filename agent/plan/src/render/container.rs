@@ -17,7 +17,7 @@ pub(crate) fn config_for_host<'a>(
     if !facts.container {
         return Cow::Borrowed(config);
     }
-    // With this gate, kubelet ignores that it cannot set global sysctls or read the kernel's log.
+    // This gate makes kubelet ignore errors from setting global sysctls and opening the kernel log.
     let mut kubelet = json!({ "featureGates": { "KubeletInUserNamespace": true } });
     // The host decides whether there is swap, and which cgroup version there is.
     kubelet["failSwapOn"] = false.into();
