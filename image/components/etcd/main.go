@@ -21,7 +21,6 @@ func main() {
 		utility()
 	default:
 		upgrade(os.Args[1:])
-		keepHeapHeadroom(0, 128*mebibyte)
 		etcdmain.Main(os.Args)
 	}
 }

@@ -53,8 +53,5 @@ func main() {
 		fmt.Fprintf(os.Stderr, "call it by the name of a component, or name one first: %s\n", strings.Join(names, ", "))
 		os.Exit(2)
 	}
-	if name == "kube-apiserver" {
-		keepHeapHeadroom(256*mebibyte, 384*mebibyte)
-	}
 	component()
 }

@@ -23,11 +23,6 @@ networking:
   serviceSubnet: 10.96.0.0/12
 apiServer:
   certSANs: [127.0.0.1]
-  # Setting GOGC turns off the heap headroom, which upstream's binaries do not have.
-  extraEnvs: [{name: GOGC, value: "100"}]
-etcd:
-  local:
-    extraEnvs: [{name: GOGC, value: "100"}]
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration

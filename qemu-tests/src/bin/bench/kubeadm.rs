@@ -30,13 +30,7 @@ pub fn cluster(settings: &Settings) -> anyhow::Result<(AgentlessCluster, Effort)
     for (kubeadm, node) in machines.into_iter().zip(&bare.nodes) {
         if node.name == ALL[0] {
             let args = "--upload-certs --skip-phases=preflight,addon/coredns";
-            // Setting GOGC turns off the heap headroom, which upstream's binaries do not have.
-            let upstream = json!({ "extraEnvs": [{ "name": "GOGC", "value": "100" }] });
-            let config = json!({
-                "controlPlaneEndpoint": endpoint,
-                "apiServer": upstream,
-                "etcd": { "local": upstream },
-            });
+            let config = json!({ "controlPlaneEndpoint": endpoint });
             kubeadm.init(args, config)?;
         } else {
             kubeadm.join(&endpoint, "controlplane")?;

@@ -151,7 +151,6 @@ fn spawn(spec: &PodSpec, log: File) -> anyhow::Result<Child> {
         .env_clear()
         // kubeadm's manifests name binaries without a path, and rely on the container image's PATH.
         .env("PATH", "/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin")
-        .envs(spec.gogc.iter().map(|value| ("GOGC", value)))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

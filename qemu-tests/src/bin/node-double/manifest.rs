@@ -23,8 +23,6 @@ pub(crate) struct PodSpec {
     pub(crate) full_name: String,
     pub(crate) uid: String,
     pub(crate) command: Vec<String>,
-    /// The value of `GOGC`, the only environment variable that is passed on.
-    pub(crate) gogc: Option<String>,
     pub(crate) grace: Duration,
     /// Each volume's path, and whether kubelet creates the directory.
     host_paths: Vec<(String, bool)>,
@@ -66,9 +64,6 @@ impl PodSpec {
             full_name: format!("{name}-{}", host.trim()),
             uid: text("/metadata/uid").map_or_else(hash, str::to_owned),
             command: words.map(|word| word.replace("$$", "$")).collect(),
-            gogc: list("/spec/containers/0/env")
-                .find(|variable| variable["name"] == "GOGC")
-                .and_then(|variable| variable["value"].as_str().map(str::to_owned)),
             grace: Duration::from_secs(grace.unwrap_or(DEFAULT_GRACE_SECONDS)),
             host_paths,
         })

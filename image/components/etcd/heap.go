@@ -1,1 +1,0 @@
-../heap/heap.go

@@ -1,3 +1,0 @@
-module machined.local/heap
-
-go 1.26.0
