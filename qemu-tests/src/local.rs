@@ -82,7 +82,7 @@ impl<'a> LocalCluster<'a> {
     }
 
     /// Returns the directory in which machinectl keeps the cluster's files.
-    pub(crate) fn folder(&self) -> PathBuf {
+    pub fn folder(&self) -> PathBuf {
         self.home.join("machinectl/clusters").join(self.name)
     }
 

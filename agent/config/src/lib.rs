@@ -73,7 +73,7 @@ pub use rules::{MAX_EXTENSIONS, is_extension_name};
 pub use schema::json_schema;
 pub use scrubber::SecretScrubber;
 pub use secrets::{
-    CaCertAndOptionalKey, ClusterSecrets, DiskRecoverySecrets, EncryptionKeys,
+    CaCertAndOptionalKey, ClusterSecrets, CredentialScope, DiskRecoverySecrets, EncryptionKeys,
     ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION, MachineRecoveryKey, RegistryCredentials,
     ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
 };
@@ -96,4 +96,4 @@ pub use types::{
     Taint, TaintEffect, Takeover, TakeoverSource, Transport, VirtualIp, VirtualLink,
     WORKER_ROLE_LABEL, is_system_partition,
 };
-pub use warnings::{etcd_member_count_warning, warnings};
+pub use warnings::{etcd_member_count_warning, registry_credential_warnings, warnings};

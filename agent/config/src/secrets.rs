@@ -116,8 +116,38 @@ pub struct UserCredentials {
 pub struct RegistryCredentials {
     /// The username and password for the registry.
     pub user: Option<UserCredentials>,
+    /// The pulls that use `user`. `None` means [`CredentialScope::Images`].
+    pub scope: Option<CredentialScope>,
     /// A TLS client certificate and its private key, both in PEM format.
     pub certificate: Option<(String, Secret)>,
+}
+
+impl RegistryCredentials {
+    /// Returns the username and password if the entry has this scope.
+    #[must_use]
+    pub fn user_with_scope(&self, scope: CredentialScope) -> Option<&UserCredentials> {
+        let own = self.scope.unwrap_or(CredentialScope::Images);
+        self.user.as_ref().filter(|_| own == scope)
+    }
+}
+
+/// The servers that receive a registry entry's password.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum CredentialScope {
+    /// Only the server with the entry's host name, as a registry or as a mirror.
+    Host,
+    /// Every server that is asked for an image whose name starts with the entry's host: the registry and all its mirrors.
+    Images,
+}
+
+impl CredentialScope {
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::Images => "images",
+        }
+    }
 }
 
 /// A CA certificate, with the private key if this machine is allowed to sign.

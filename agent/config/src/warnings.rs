@@ -6,6 +6,7 @@ mod host;
 mod load_balancer;
 mod network;
 mod ranges;
+mod registries;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,8 @@ use crate::rules::AGE_POST_QUANTUM_PREFIX;
 use crate::types::{
     ComponentSettings, Endpoint, KubernetesVersion, ProxyMode, Role, is_link_local,
 };
+
+pub use registries::registry_credential_warnings;
 
 /// Returns a warning message for each setting in `config` that is valid but probably unintended.
 #[must_use]

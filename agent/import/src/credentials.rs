@@ -4,11 +4,9 @@
 use std::collections::BTreeMap;
 
 use machine_config::checks::{check_registry_host, is_pem_certificate_and_key};
-use machine_config::{ClusterSecrets, RegistryCredentials, UserCredentials};
+use machine_config::{ClusterSecrets, CredentialScope, RegistryCredentials, UserCredentials};
 use machine_pki::Secret;
 use percent_encoding::percent_decode_str;
-
-use super::draft::ConfigDraft;
 
 /// Docker Hub's hostnames. Image names use `docker.io` instead.
 const DOCKER_HUB_HOSTS: [&str; 2] = ["registry-1.docker.io", "index.docker.io"];
@@ -94,48 +92,14 @@ impl ImportedCredentials {
         let client = self.registries.entry(host.to_owned());
         let client = client.or_insert(RegistryCredentials {
             user: None,
+            scope: None,
             certificate: None,
         });
         client.user = user.or(client.user.take());
+        // Talos and containerd send a password only to the server that it is listed under.
+        client.scope = client.user.is_some().then_some(CredentialScope::Host);
         client.certificate = certificate.or(client.certificate.take());
         true
-    }
-
-    /// Copies a mirror's credentials to the registry that it mirrors. Machines look up credentials
-    /// by the registry in the image name.
-    pub(super) fn copy_from_mirrors_to_registries(&mut self, draft: &ConfigDraft) {
-        let mut more = Vec::new();
-        for (host, url) in draft.mirrors() {
-            let mirror = url.split_once("://").map_or(url, |(_, rest)| rest);
-            let mirror = mirror.split('/').next().unwrap_or_default();
-            let known = self.registries.contains_key(host) || check_registry_host(host).is_err();
-            if let Some(client) = self.registries.get(mirror).filter(|_| !known) {
-                more.push((host.to_owned(), client.clone()));
-            }
-        }
-        self.registries.extend(more);
-    }
-}
-
-impl ConfigDraft {
-    /// Returns a (registry host, mirror URL) pair for each mirror in the draft.
-    fn mirrors(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().filter_map(|entry| {
-            let [
-                _,
-                _,
-                part,
-                machine_config::syntax::DocumentPathSegment::Key(host),
-                _,
-            ] = entry.path.segments()
-            else {
-                return None;
-            };
-            let mirrors = *part
-                == machine_config::syntax::DocumentPathSegment::Key("registryMirrors".to_owned());
-            let url = entry.value.as_str().filter(|_| mirrors)?;
-            Some((host.as_str(), url))
-        })
     }
 }
 

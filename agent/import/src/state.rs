@@ -144,8 +144,6 @@ impl ImportState {
     ) -> Result<ImportedConfig, ImportError> {
         let mut more = Vec::new();
         self.drop_patch_version();
-        self.credentials
-            .copy_from_mirrors_to_registries(&self.draft);
         let membership = self.membership();
         let config = self
             .draft

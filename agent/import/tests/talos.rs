@@ -404,8 +404,13 @@ fn proxy_and_registry_passwords_go_into_the_secrets_not_the_config() {
         (proxy.username.as_str(), proxy.password.expose()),
         ("nodes", "S3cret%")
     );
-    // Credentials are keyed by the registry in the image name, not by the mirror's host.
-    let hub = secrets.registries["docker.io"].user.as_ref().unwrap();
+    // Only the mirror gets its password.
+    let [(host, mirror)] = Vec::from_iter(&secrets.registries)[..] else {
+        panic!("{:?}", secrets.registries)
+    };
+    assert_ne!(host, "docker.io");
+    assert_eq!(mirror.scope, Some(machine_config::CredentialScope::Host));
+    let hub = mirror.user.as_ref().unwrap();
     assert_eq!(
         (hub.username.as_str(), hub.password.expose()),
         ("robot", "hidden1")

@@ -173,6 +173,8 @@ impl ClusterFile {
         let (mut checks, mut summaries) = (ClusterChecks::default(), HashMap::new());
         let outcome = definition.render_each(&cluster_id, |machine, rendered| {
             summaries.insert(machine.name.clone(), ConfigSummary::of(&rendered.config));
+            let exposed = machine_config::registry_credential_warnings(&rendered.config, &secrets);
+            checks.warnings.extend(exposed);
             checks.add(machine, rendered);
         });
         let mut problems = options::check_command_line_values(&definition);

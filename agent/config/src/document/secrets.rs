@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{API_VERSION, CLUSTER_SECRETS_KIND};
+use crate::secrets::CredentialScope;
 
 /// The cluster's secrets. Store this document apart from the `MachineConfig`. The API never returns it.
 ///
@@ -131,6 +132,8 @@ pub(crate) struct RegistryClientSection {
     /// The password or the token.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) password: Option<Secret>,
+    /// The servers that receive the password. Defaults to `images`. Use `host` with mirrors.
+    pub(crate) scope: Option<CredentialScope>,
     /// A client certificate for the registry, in PEM.
     pub(crate) certificate: Option<String>,
     /// The client certificate's private key, in PEM.

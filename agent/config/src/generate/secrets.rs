@@ -274,6 +274,9 @@ pub fn render_secrets_yaml(secrets: &ClusterSecrets) -> Secret {
             out.write_string_field(4, "username", &user.username);
             out.write_string_field(4, "password", user.password.expose());
         }
+        if let Some(scope) = client.scope {
+            out.write_string_field(4, "scope", scope.as_str());
+        }
         if let Some((certificate, key)) = &client.certificate {
             out.write_string_field(4, "certificate", certificate);
             out.write_string_field(4, "key", key.expose());

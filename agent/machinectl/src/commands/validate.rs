@@ -229,6 +229,11 @@ fn collect_warnings(
         ));
     }
     found.extend(machine_config::warnings(config));
+    if let Some(secrets) = &document.bundle.secrets {
+        found.extend(machine_config::registry_credential_warnings(
+            config, secrets,
+        ));
+    }
     found.extend(machine_config::variables::variable_warnings(
         document.stream.expose(),
     ));

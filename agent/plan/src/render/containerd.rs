@@ -31,16 +31,16 @@ pub fn containerd_files(
     secrets: Option<&ClusterSecrets>,
 ) -> Vec<RenderedFile> {
     let settings = config.containerd();
-    let mut files = vec![RenderedFile::world_readable(
-        CONFIG_PATH,
-        with_extra_config(
-            &settings.extra_config,
-            with_extra_config(
-                &runtime_handlers(facts),
-                main_config(settings, cni_bin_dirs(config)),
-            ),
-        ),
-    )];
+    let mut text = main_config(settings, cni_bin_dirs(config));
+    // The passwords have their own file, because the machine API can read the main config.
+    let credentials = egress::host_credentials_file(secrets);
+    if let Some(file) = &credentials {
+        text.insert_str(0, &format!("imports = [{}]\n", quote(&file.path)));
+    }
+    let text = with_extra_config(&runtime_handlers(facts), text);
+    let text = with_extra_config(&settings.extra_config, text);
+    let mut files = vec![RenderedFile::world_readable(CONFIG_PATH, text)];
+    files.extend(credentials);
     files.extend(egress::containerd_env_file(config, facts, secrets));
     let registry_secrets = secrets.map(|secrets| &secrets.registries);
     let clients = registry_secrets.into_iter().flatten();

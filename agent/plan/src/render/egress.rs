@@ -1,10 +1,11 @@
 //! Renders the settings for outgoing connections: the HTTP proxy, trusted CAs and registry
 //! credentials.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use data_encoding::BASE64;
-use machine_config::{ClusterSecrets, IpNet, MachineConfig, RegistryTlsSettings};
+use machine_config::{ClusterSecrets, CredentialScope, IpNet, MachineConfig, RegistryTlsSettings};
 use machine_pki::Secret;
 use serde_json::{Map, Value, json};
 
@@ -15,7 +16,7 @@ use crate::render::files::{FileContent, RenderedFile};
 
 /// The environment file of containerd's systemd unit.
 const CONTAINERD_ENV_FILE: &str = "/etc/containerd/proxy.env";
-/// The directory for registry certificates and keys. It is inside containerd's directory so that
+/// The directory for registry certificates, keys and passwords. It is inside containerd's directory so that
 /// the files are handled together with containerd's config.
 const REGISTRY_TLS_DIR: &str = "/etc/containerd/registries";
 /// The file with the config's additional trusted CAs. Go programs read every file in this system
@@ -209,11 +210,41 @@ pub(super) fn registry_tls_lines_and_files(
     (lines, files)
 }
 
-/// Renders kubelet's registry credentials in the format of Docker's `config.json`.
+/// Renders the passwords with the scope `host`, as a file that containerd's config imports.
+/// containerd looks up the server that it is contacting, unless kubelet has passed credentials.
+pub(super) fn host_credentials_file(secrets: Option<&ClusterSecrets>) -> Option<RenderedFile> {
+    let entries = secrets.into_iter().flat_map(|secrets| &secrets.registries);
+    let tables = entries.filter_map(|(host, entry)| {
+        let user = entry.user_with_scope(CredentialScope::Host)?;
+        let host = match host.as_str() {
+            "docker.io" | "index.docker.io" => "registry-1.docker.io",
+            other => other,
+        };
+        let auth = toml::Table::from_iter([
+            ("username".to_owned(), user.username.as_str().into()),
+            ("password".to_owned(), user.password.expose().into()),
+        ]);
+        Some((host, auth))
+    });
+    let tables: BTreeMap<_, _> = tables.collect();
+    let mut text = String::from("version = 4\n");
+    for (host, auth) in &tables {
+        let host = Value::from(*host);
+        text.push_str(&format!(
+            "\n[plugins.\"io.containerd.cri.v1.images\".registry.configs.{host}.auth]\n{auth}"
+        ));
+    }
+    let path = format!("{REGISTRY_TLS_DIR}/credentials.toml");
+    (!tables.is_empty()).then(|| RenderedFile::secret(path, Secret::new(text)))
+}
+
+/// Renders the passwords with the scope `images` for kubelet, in the format of Docker's `config.json`.
 pub(super) fn registry_auth_file(secrets: Option<&ClusterSecrets>) -> Option<RenderedFile> {
     let mut auths = Map::new();
     for (host, client) in secrets.into_iter().flat_map(|secrets| &secrets.registries) {
-        let Some(user) = &client.user else { continue };
+        let Some(user) = client.user_with_scope(CredentialScope::Images) else {
+            continue;
+        };
         let pair = format!("{}:{}", user.username, user.password.expose());
         // Docker clients use this key for Docker Hub.
         let host = match host.as_str() {

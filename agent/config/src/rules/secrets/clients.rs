@@ -67,7 +67,15 @@ pub(super) fn validate_registry_credentials(
                 None
             }
         };
-        clients.insert(host, RegistryCredentials { user, certificate });
+        let scope = section.scope;
+        clients.insert(
+            host,
+            RegistryCredentials {
+                user,
+                scope,
+                certificate,
+            },
+        );
     }
     clients
 }

@@ -141,6 +141,7 @@ fn image_pulls_use_configured_client_certificate_trusted_ca_and_proxy_credential
     let client = leaf(&ca, "nodes", TlsUsage::Client);
     let client = RegistryCredentials {
         user: None,
+        scope: None,
         certificate: Some((client.certificate_pem, client.key)),
     };
     secrets.registries.insert(MTLS_REGISTRY.to_owned(), client);
