@@ -66,8 +66,8 @@ pub use read::{
 pub use redacted::without_redacted_secrets_document;
 pub use reference::reference_markdown;
 pub use rules::{
-    ETCD_FLAG_TO_FEATURE_GATE, RemovedApi, is_label_value, parse_go_duration, removed_apis,
-    stable_api_kinds,
+    ETCD_FLAG_TO_FEATURE_GATE, RemovedApi, is_label_value, is_unavailable_built_in_api,
+    parse_go_duration, removed_apis, stable_api_kinds,
 };
 pub use rules::{MAX_EXTENSIONS, is_extension_name};
 pub use schema::json_schema;

@@ -4,6 +4,7 @@
 mod encryption;
 mod host;
 mod load_balancer;
+mod manifests;
 mod network;
 mod ranges;
 mod registries;
@@ -55,6 +56,7 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
         .chain(more.into_iter().flatten())
         .chain(host::host_warnings(config))
         .chain(network::network_warnings(config))
+        .chain(manifests::manifest_warnings(config))
         .collect()
 }
 

@@ -88,6 +88,7 @@ impl ChartRenderer {
             })
         };
         let (mut content, second) = (render_all()?, render_all()?);
+        objects::check_built_in_apis(&content, self.kubernetes_version.minor())?;
         let old = old.filter(|_| regenerate != Regenerate::Everything);
         let renew = regenerate == Regenerate::Certificates;
         generated::stabilize(&mut content, &second, old, renew, SystemTime::now())?;

@@ -67,6 +67,23 @@ pub fn stable_api_kinds(minor: u16) -> Vec<String> {
     all.into_iter().collect()
 }
 
+/// Whether the API group is built into Kubernetes, but Kubernetes 1.`minor` lacks this version of the kind.
+#[must_use]
+pub fn is_unavailable_built_in_api(minor: u16, api_version: &str, kind: &str) -> bool {
+    let Some((group, _)) = api_version.split_once('/') else {
+        return false;
+    };
+    let rows = API_TABLE.lines().filter_map(|line| {
+        let mut words = line.split(' ');
+        let row = (words.next()?, words.nth(1)?);
+        words.any(|word| word.parse() == Ok(minor)).then_some(row)
+    });
+    let rows: Vec<_> = rows.collect();
+    let is_in_group = |(known, _): &(&str, &str)| known.split('/').next() == Some(group);
+    let is_built_in = rows.iter().any(is_in_group) || (group == "extensions" && !rows.is_empty());
+    is_built_in && !rows.contains(&(api_version, kind))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,5 +129,25 @@ mod tests {
             (removed_apis(35), removed_apis(38)),
             (Vec::new(), Vec::new())
         );
+    }
+
+    #[test]
+    fn only_built_in_groups_of_known_versions_can_be_unavailable() {
+        for (api_version, kind, is_unavailable) in [
+            ("policy/v1beta1", "PodDisruptionBudget", true),
+            ("policy/v1", "PodSecurityPolicy", true),
+            ("extensions/v1beta1", "Ingress", true),
+            ("apiregistration.k8s.io/v1beta1", "APIService", true),
+            ("policy/v1", "PodDisruptionBudget", false),
+            ("v1", "ConfigMap", false),
+            ("gateway.networking.k8s.io/v1beta1", "Gateway", false),
+        ] {
+            assert_eq!(
+                is_unavailable_built_in_api(37, api_version, kind),
+                is_unavailable,
+                "{api_version}"
+            );
+            assert!(!is_unavailable_built_in_api(20, api_version, kind));
+        }
     }
 }

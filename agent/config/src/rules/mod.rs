@@ -32,7 +32,7 @@ mod syslog;
 mod takeover;
 mod virtual_ip;
 
-pub use apis::{RemovedApi, removed_apis, stable_api_kinds};
+pub use apis::{RemovedApi, is_unavailable_built_in_api, removed_apis, stable_api_kinds};
 pub(crate) use backup::AGE_POST_QUANTUM_PREFIX;
 pub use cluster::is_valid_start_timeout;
 pub use components::arg_files::{is_os_provided_or_generated_path, refers_to_missing_file};

@@ -1,7 +1,7 @@
 //! Runs the user's `helm`, without access to any cluster.
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
@@ -15,6 +15,10 @@ use crate::files::describe_io_error;
 
 /// The time limit for one download or one rendering.
 const HELM_TIMEOUT: Duration = Duration::from_secs(180);
+
+const DOWNLOAD_HINT: &str = "check chart, repository and version, and that helm pull can download \
+    the chart; add a private repository with helm repo add; to keep the installed charts during an \
+    outage, run diff or apply with --use-stored-charts";
 
 /// A chart on this workstation's disk.
 pub(super) struct LocalChart<'a> {
@@ -47,27 +51,9 @@ impl<'a> LocalChart<'a> {
                 repository,
                 version,
             } => {
-                let failed = |error: std::io::Error| {
-                    ValueError::new(format!(
-                        "cannot store the chart in a temporary directory: {error}"
-                    ))
-                };
+                let failed = temporary_directory_error;
                 let folder = tempfile::tempdir().map_err(failed)?;
-                let mut command = helm("pull");
-                command
-                    .arg(format!("--version={version}"))
-                    .args(repository.iter().map(|url| format!("--repo={url}")));
-                command
-                    .arg("--destination")
-                    .arg(folder.path())
-                    .arg("--")
-                    .arg(chart);
-                run(
-                    command,
-                    "",
-                    HELM_TIMEOUT,
-                    "check chart, repository and version, and that helm pull can download the chart; to keep the installed charts during an outage, run diff or apply with --use-stored-charts",
-                )?;
+                pull(chart, repository.as_deref(), version, folder.path())?;
                 let file = folder.path().read_dir().map_err(failed)?.next();
                 let file = file.ok_or_else(|| ValueError::new("helm pull downloaded no file"))?;
                 (file.map_err(failed)?.path(), Some(folder))
@@ -100,6 +86,53 @@ impl<'a> LocalChart<'a> {
             "correct the chart or its values; if the chart requires an API such as monitoring.coreos.com/v1, install its CRDs and list the API in apiVersions",
         )
     }
+}
+
+/// Downloads a chart. Helm uses the credentials from `helm repo add` only if it gets the repository's
+/// name instead of its URL.
+fn pull(
+    chart: &str,
+    url: Option<&str>,
+    version: &str,
+    destination: &Path,
+) -> Result<(), ValueError> {
+    let mut command = helm("pull");
+    command.arg(format!("--version={version}"));
+    command.arg("--destination").arg(destination);
+    let Some(name) = url.and_then(configured_repository) else {
+        command.args(url.map(|url| format!("--repo={url}")));
+        command.arg("--").arg(chart);
+        return run(command, "", HELM_TIMEOUT, DOWNLOAD_HINT).map(drop);
+    };
+    // The user's cached index may be older than the chart, and is left unchanged.
+    let cache = tempfile::tempdir().map_err(temporary_directory_error)?;
+    let mut update = helm("repo");
+    update.args(["update", "--", &name]);
+    command.arg("--").arg(format!("{name}/{chart}"));
+    for mut step in [update, command] {
+        step.env("HELM_REPOSITORY_CACHE", cache.path());
+        run(step, "", HELM_TIMEOUT, DOWNLOAD_HINT)?;
+    }
+    Ok(())
+}
+
+/// Returns the name under which the user has added the repository with this URL.
+fn configured_repository(url: &str) -> Option<String> {
+    let mut command = helm("repo");
+    command.args(["list", "--output=json"]);
+    let listed = run(command, "", HELM_TIMEOUT, "").ok()?;
+    let listed: Vec<serde_json::Value> = serde_json::from_str(listed.expose()).ok()?;
+    let found = listed.iter().find(|repository| {
+        let other = repository["url"].as_str().unwrap_or_default();
+        other.trim_end_matches('/') == url.trim_end_matches('/')
+    });
+    found?["name"].as_str().map(str::to_owned)
+}
+
+fn temporary_directory_error(error: std::io::Error) -> ValueError {
+    ValueError::new(format!(
+        "cannot store the chart in a temporary directory: {error}"
+    ))
 }
 
 /// Whether `PATH` has a `helm`.

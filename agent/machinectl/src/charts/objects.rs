@@ -72,6 +72,22 @@ pub(super) fn parse(text: &str, namespace: &str) -> Result<ChartContent, ValueEr
     Ok(content)
 }
 
+/// Refuses an object of a built-in API that the cluster's Kubernetes version does not serve.
+pub(super) fn check_built_in_apis(content: &ChartContent, minor: u16) -> Result<(), ValueError> {
+    for object in &content.objects {
+        let [api_version, kind] =
+            ["apiVersion", "kind"].map(|key| object.body[key].as_str().unwrap_or_default());
+        if machine_config::is_unavailable_built_in_api(minor, api_version, kind) {
+            let message = format!(
+                "the chart renders a {kind} in {api_version}, which Kubernetes 1.{minor} does not serve"
+            );
+            return Err(ValueError::new(message)
+                .with_hint("use a newer chart, or turn the object off in the values"));
+        }
+    }
+    Ok(())
+}
+
 fn split_by_template(mut text: &str) -> Vec<&str> {
     let (separator, mut parts) = (format!("\n{SOURCE_HEADER}"), Vec::new());
     while let Some(index) = text.find(&separator) {

@@ -135,3 +135,86 @@ fn selecting_only_workers_needs_neither_helm_nor_a_record() {
         "selects no control plane",
     );
 }
+
+/// Tests that need the real `helm`.
+mod real {
+    use std::net::TcpListener;
+    use std::path::PathBuf;
+
+    use super::*;
+
+    /// Serves a directory to the user `ann` with the password `hidden`, and returns the URL.
+    fn serve_with_password(root: PathBuf) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().map(Result::unwrap) {
+                let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                if !head.contains(&"Authorization: Basic YW5uOmhpZGRlbg==".to_owned()) {
+                    stream
+                        .write_all(b"HTTP/1.0 401 Unauthorized\r\n\r\n")
+                        .unwrap();
+                    continue;
+                }
+                let name = head[0].split([' ', '/']).nth(2).unwrap();
+                stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n").unwrap();
+                stream
+                    .write_all(&std::fs::read(root.join(name)).unwrap())
+                    .unwrap();
+            }
+        });
+        url
+    }
+
+    #[test]
+    fn private_repository_gets_the_credentials_from_helm_repo_add() {
+        let repo = Repository::new();
+        let (home, path) = (repo.dir.path(), std::env::var("PATH").unwrap());
+        let helm = |args: &[&str]| {
+            let mut command = Command::new("helm");
+            command.env_clear().env("HOME", home).env("PATH", &path);
+            assert!(
+                command
+                    .args(args)
+                    .current_dir(home)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        };
+        let url = serve_with_password(home.to_owned());
+        let chart =
+            format!("charts: {{demo: {{chart: demo, repository: '{url}/', version: 1.0.0}}}}\n");
+        let machine = "  cp1: {role: controlplane, address: 192.0.2.11}\n";
+        repo.write("cluster.yaml", &format!("{CLUSTER}{machine}{chart}"));
+        let validate = || {
+            let mut command = common::at_home(home);
+            common::run_and_capture(
+                command
+                    .env("PATH", &path)
+                    .args(["validate", "cluster.yaml"]),
+            )
+        };
+        let (code, _, error) = validate();
+        assert!(code != 0 && error.contains("helm repo add"), "{error}");
+
+        // The chart is published after Helm has cached the index.
+        helm(&["repo", "index", "."]);
+        helm(&[
+            "repo",
+            "add",
+            "own",
+            &url,
+            "--username=ann",
+            "--password=hidden",
+        ]);
+        helm(&[
+            "package",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/charts/demo"),
+        ]);
+        helm(&["repo", "index", "."]);
+        let (code, _, error) = validate();
+        assert_eq!(code, 0, "{error}");
+    }
+}

@@ -78,3 +78,20 @@ fn charts_in_different_namespaces_conflict_over_a_cluster_scoped_custom_resource
     assert!(has_conflict("Cluster", [1, 2]));
     assert!(!has_conflict("Cluster", [1, 1]) && !has_conflict("Namespaced", [1, 2]));
 }
+
+#[test]
+fn object_of_a_removed_built_in_api_is_refused() {
+    let check = |version: &str| {
+        let text = format!(
+            "{{apiVersion: policy/{version}, kind: PodDisruptionBudget, metadata: {{name: a}}}}"
+        );
+        objects::check_built_in_apis(&render(&text, "", None), 37)
+    };
+    check("v1").unwrap();
+    assert!(
+        check("v1beta1")
+            .unwrap_err()
+            .message
+            .contains("policy/v1beta1")
+    );
+}
