@@ -150,8 +150,8 @@ pub(crate) struct RoutingRuleSection {
     pub(crate) priority: Option<u32>,
 }
 
-/// The host firewall. It always accepts the machine API, the ports that the machine's role needs, traffic from pods, and replies. These
-/// settings cannot block any of those.
+/// The host firewall. It always accepts the machine API, the ports that the machine's role needs, and replies. It accepts
+/// the cluster's Nodes and pods on other ports too, unless a rule sets `allowCluster: false`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Firewall")]
@@ -187,9 +187,12 @@ pub(crate) struct IngressSection {
     pub(crate) protocol: Transport,
     /// Ports and ranges of ports of this machine, for example `9100` and `5000-5010`.
     pub(crate) ports: Vec<String>,
-    /// The allowed source ranges in CIDR form. Defaults to all sources.
+    /// The source ranges that the rule admits, in CIDR form. Defaults to all sources.
     #[serde(default)]
     pub(crate) subnets: Vec<String>,
+    /// Whether the cluster's Nodes and pods reach these ports even from outside `subnets`. Defaults to `true`, with a warning if the rule
+    /// has `subnets`. `false` closes no port that the machine's role needs.
+    pub(crate) allow_cluster: Option<bool>,
 }
 
 /// DHCP client options.

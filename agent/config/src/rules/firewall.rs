@@ -109,7 +109,14 @@ fn validate_rule(
             }
         }
     }
+    if section.allow_cluster == Some(false) && section.subnets.is_empty() {
+        let error =
+            ValueError::new("has no effect, because a rule without subnets admits all sources");
+        let error = error.with_hint("list the allowed sources in subnets");
+        report.reject_value(&at.key("allowCluster"), error);
+    }
     IngressRule {
+        allow_cluster: section.allow_cluster,
         name: section.name,
         protocol: section.protocol,
         ports,

@@ -39,6 +39,8 @@ pub struct IngressRule {
     pub ports: Vec<RangeInclusive<u16>>,
     /// The allowed source subnets. An empty list allows any source.
     pub subnets: Vec<IpNet>,
+    /// Whether Nodes and pods outside `subnets` reach the ports too. `None` means that they do.
+    pub allow_cluster: Option<bool>,
 }
 
 /// The transport protocol of a firewall rule.

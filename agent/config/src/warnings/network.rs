@@ -23,8 +23,24 @@ pub(super) fn network_warnings(config: &MachineConfig) -> impl Iterator<Item = S
         cluster_on_other_interface(config),
         dhcp_with_generated_mac(config),
         firewalled_metrics_ports(config),
+        subnets_without_allow_cluster(config),
     ];
     all.into_iter().flatten()
+}
+
+/// Warns about ingress rules that look narrower than they are.
+fn subnets_without_allow_cluster(config: &MachineConfig) -> Option<String> {
+    let firewall = &config.network().firewall;
+    let rules = firewall.ingress.iter();
+    let rules = rules.filter(|rule| !rule.subnets.is_empty() && rule.allow_cluster.is_none());
+    let names: Vec<_> = rules.map(|rule| rule.name.as_str()).collect();
+    (firewall.enabled && config.role().is_kubernetes_node() && !names.is_empty()).then(|| {
+        format!(
+            "machine.network.firewall.ingress: all Nodes and pods reach the ports of {}, whatever \
+             subnets lists: set allowCluster to false to keep them out, or to true",
+            names.join(", ")
+        )
+    })
 }
 
 /// Warns if the machine has no time server. Time servers come only from DHCP or the config.

@@ -167,3 +167,26 @@ fn warns_if_s3_backups_are_unencrypted_or_not_post_quantum_secure() {
     let classic_key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     assert!(warned(&format!(", recipients: [{classic_key}]"))[0].contains("age-keygen -pq"));
 }
+
+#[test]
+fn ingress_rule_with_subnets_must_say_whether_the_cluster_is_allowed() {
+    let parse = |fields: &str| {
+        let text = format!(
+            "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1,\n  \
+             network: {{firewall: {{ingress: [{{name: admin, ports: [9901], {fields}}}]}}}}}}\n\
+             cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10,\n  \
+             kubernetesVersion: v1.37.0}}\n"
+        );
+        crate::parse_and_validate(text.as_bytes())
+    };
+    let warns = |fields| {
+        let found = super::warnings(&parse(fields).unwrap().config);
+        found.iter().any(|one| one.contains("allowCluster"))
+    };
+    assert!(warns("subnets: [203.0.113.7/32]"));
+    assert!(!warns("subnets: [203.0.113.7/32], allowCluster: true"));
+    assert!(!warns("subnets: [203.0.113.7/32], allowCluster: false"));
+    assert!(!warns("protocol: udp"));
+    let refused = parse("allowCluster: false").unwrap_err().to_string();
+    assert!(refused.contains("admits all sources"), "{refused}");
+}

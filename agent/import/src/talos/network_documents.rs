@@ -333,6 +333,7 @@ pub(super) fn import_firewall_rule(
     }
     if !subnets.is_empty() {
         entry["subnets"] = subnets.into();
+        entry["allowCluster"] = false.into();
     }
     let to = field_path(&["machine", "network", "firewall", "ingress"]);
     state.draft.append_if_valid(to, entry, item.origin);

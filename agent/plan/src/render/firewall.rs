@@ -327,10 +327,13 @@ impl InputChainWriter<'_> {
             self.accept_from(TrafficSource::Nodes, "tcp dport 2379-2380");
             self.rule("tcp dport 2379-2380 drop");
         }
-        // The sending node translates a Service's address, so `ct status dnat` does not match here.
-        self.comment("Other Nodes: tunnels, and Services with a backend on the host network.");
-        self.rule("ip saddr @peers4 accept");
-        self.rule("ip6 saddr @peers6 accept");
+        let ingress = config.network().firewall.ingress.iter();
+        let closed: Vec<_> = ingress
+            .filter(|rule| rule.allow_cluster == Some(false))
+            .collect();
+        if closed.is_empty() {
+            self.accept_other_nodes();
+        }
         if config.uses_pod_tunnel() {
             self.comment("WireGuard authenticates its peers, which may send from any address.");
             self.rule(format!("udp dport {TUNNEL_PORT} accept"));
@@ -350,10 +353,38 @@ impl InputChainWriter<'_> {
         self.comment("MetalLB's memberlist traffic between nodes.");
         self.accept_from(TrafficSource::Nodes, "meta l4proto { 6, 17 } th dport 7946");
         self.accept_services(config, node_ip);
+        if !closed.is_empty() {
+            self.drop_remaining_sources(&closed);
+            self.accept_other_nodes();
+        }
         self.comment("Traffic from pods to the host.");
         self.accept_from(TrafficSource::Pods, "");
         self.text.push_str("    }\n");
         self.text
+    }
+
+    fn accept_other_nodes(&mut self) {
+        // The sending node translates a Service's address, so `ct status dnat` does not match here.
+        self.comment("Other Nodes: tunnels, and Services with a backend on the host network.");
+        self.rule("ip saddr @peers4 accept");
+        self.rule("ip6 saddr @peers6 accept");
+    }
+
+    /// Closes the rules' ports to all sources that nothing has accepted yet. kubelet stays reachable,
+    /// because API servers and metrics-server need it.
+    fn drop_remaining_sources(&mut self, entries: &[&IngressRule]) {
+        for entry in entries {
+            self.comment(&format!(
+                "{}: closed to other Nodes and to pods.",
+                entry.name
+            ));
+            for range in &entry.ports {
+                let ports = format_range_excluding(range.clone(), &KUBELET_PORTS);
+                if !ports.is_empty() {
+                    self.rule(format!("{} dport {ports} drop", entry.protocol));
+                }
+            }
+        }
     }
 
     /// Accepts service traffic that ends on this machine.

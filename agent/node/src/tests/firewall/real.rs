@@ -164,6 +164,31 @@ fn registered_node_in_another_subnet_reaches_all_ports_except_etcd_until_it_is_d
 }
 
 #[test]
+fn rule_that_excludes_the_cluster_closes_its_ports_to_nodes_and_pods_but_keeps_required_ports() {
+    let lab = lab();
+    let reachable = |allow_cluster: bool| {
+        let machine = format!(
+            "  network: {{firewall: {{ingress: [{{name: admin, ports: [2000-11000],\n    \
+             subnets: [192.0.2.0/24, '2001:db8::/32'], allowCluster: {allow_cluster}}}]}}}}\n"
+        );
+        let peers = ["10.9.0.2", "fd09::2"];
+        let rules = rules_with_machines(&[], &peers, "controlplane", &machine, "");
+        lab.node.load(&rules).unwrap();
+        lab.reachable_ports()
+    };
+    assert!(reachable(true).iter().all(|ports| ports.contains(&9100)));
+    let [peer, listed, pod] = reachable(false);
+    assert!(listed.contains(&9100));
+    assert!(!peer.contains(&9100) && !pod.contains(&9100));
+    assert!(
+        [2379, 6443, 10250, 30080]
+            .iter()
+            .all(|port| peer.contains(port))
+    );
+    assert!([6443, 10250, 30080].iter().all(|port| pod.contains(port)));
+}
+
+#[test]
 fn service_reaches_a_host_network_backend_on_another_node() {
     let lab = lab();
     let proxy = "table ip proxy {\n chain output {\n type nat hook output priority -100;\n \
