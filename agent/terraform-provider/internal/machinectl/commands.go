@@ -17,6 +17,8 @@ type Request struct {
 	Bootstrap bool
 	Reboot    bool
 	Replace   []string
+	// UseStoredCharts keeps the installed charts, without Helm or the charts' repositories.
+	UseStoredCharts bool
 }
 
 // Diff compares the cluster with its file. Unreachable machines and blockers are part of the
@@ -69,6 +71,9 @@ func (c *Client) runForReport(ctx context.Context, command string, request Reque
 	}
 	if request.Reboot {
 		args = append(args, "--reboot")
+	}
+	if request.UseStoredCharts {
+		args = append(args, "--use-stored-charts")
 	}
 	for _, name := range request.Replace {
 		args = append(args, "--replace="+name)

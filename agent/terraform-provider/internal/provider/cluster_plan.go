@@ -68,6 +68,7 @@ func (r *clusterResource) ModifyPlan(ctx context.Context, req resource.ModifyPla
 		return
 	}
 	// The previous definition has known addresses, even if the new VM's address is unknown.
+	state.UseStoredCharts = plan.UseStoredCharts
 	if current, err := r.client.Diff(ctx, state.request()); err != nil {
 		diags.AddWarning("Cannot check whether the replacement is safe", err.Error())
 	} else if !failed(diags, unsafeReplacement, transition.CheckSurvivors(current, preview)) {
@@ -77,7 +78,7 @@ func (r *clusterResource) ModifyPlan(ctx context.Context, req resource.ModifyPla
 
 // preview describes the planned changes. It returns nil if machinectl cannot report them.
 func (r *clusterResource) preview(ctx context.Context, plan clusterModel, transition cluster.Transition, isCreate bool, diags *diag.Diagnostics) *machinectl.Report {
-	if r.client == nil || plan.Definition.IsUnknown() || plan.BaseDir.IsUnknown() || plan.Reboot.IsUnknown() {
+	if r.client == nil || plan.Definition.IsUnknown() || plan.BaseDir.IsUnknown() || plan.Reboot.IsUnknown() || plan.UseStoredCharts.IsUnknown() {
 		diags.AddWarning("Changes to the cluster are not known yet",
 			"The configuration has values that are known only after the apply, such as the addresses of new VMs. The definition is validated during the apply. Machines that it no longer lists will be drained and reset.")
 		return nil
@@ -86,7 +87,7 @@ func (r *clusterResource) preview(ctx context.Context, plan clusterModel, transi
 	request.Bootstrap = isCreate
 	report, err := r.diffTransition(ctx, request, &transition, plan.AllowGone.ValueBool())
 	if failure, ok := errors.AsType[*machinectl.Failure](err); ok && failure.Code != machinectl.ExitUnreachable {
-		diags.AddError(invalidDefinition, err.Error())
+		diags.AddError(invalidDefinition, strings.ReplaceAll(err.Error(), "run diff or apply with --use-stored-charts", "set use_stored_charts = true"))
 	} else if err != nil {
 		diags.AddWarning("Cannot preview the changes to the cluster", err.Error())
 	} else if !failed(diags, unsafeReplacement, transition.CheckQuorum()) {

@@ -33,6 +33,7 @@ type clusterModel struct {
 	InstanceIDs     types.Map    `tfsdk:"instance_ids"`
 	Reboot          types.Bool   `tfsdk:"reboot"`
 	AllowGone       types.Bool   `tfsdk:"allow_gone"`
+	UseStoredCharts types.Bool   `tfsdk:"use_stored_charts"`
 	WaitForMachines types.String `tfsdk:"wait_for_machines"`
 	Timeouts        types.Object `tfsdk:"timeouts"`
 	InSync          types.Bool   `tfsdk:"in_sync"`
@@ -64,6 +65,10 @@ func (*clusterResource) Schema(_ context.Context, _ resource.SchemaRequest, resp
 			"allow_gone": schema.BoolAttribute{
 				Optional:            true,
 				MarkdownDescription: "If a machine whose entry you delete is unreachable, deletes its Node and etcd member without a drain or reset. At most one control plane or etcd machine can be gone per run. Defaults to `false`.",
+			},
+			"use_stored_charts": schema.BoolAttribute{
+				Optional:            true,
+				MarkdownDescription: "Keeps the charts as they are installed, so that a run needs neither Helm nor the charts' repositories. Set it during an outage of a repository. Defaults to `false`.",
 			},
 			"wait_for_machines": durationAttribute("How long a create or update waits for unreachable machines, which may still be booting.", defaultWaitForMachines),
 			"id": schema.StringAttribute{
@@ -98,7 +103,11 @@ func (m clusterModel) timeout(operation, fallback string) time.Duration {
 }
 
 func (m clusterModel) request() machinectl.Request {
-	return machinectl.Request{ClusterFile: clusterFile(m.Definition, m.BaseDir), Reboot: m.Reboot.ValueBool()}
+	return machinectl.Request{
+		ClusterFile:     clusterFile(m.Definition, m.BaseDir),
+		Reboot:          m.Reboot.ValueBool(),
+		UseStoredCharts: m.UseStoredCharts.ValueBool(),
+	}
 }
 
 func (m clusterModel) revision() (cluster.Revision, error) {

@@ -1,6 +1,8 @@
 package provider
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -61,5 +63,18 @@ func TestRefreshShowsWarningsWithoutSkippedMachines(t *testing.T) {
 	warnAboutProblems("a", &machinectl.Report{Warnings: []string{"a certificate expires"}}, &diags)
 	if len(diags) != 1 || diags[0].Detail() != "a certificate expires" {
 		t.Errorf("expected the warning, got %v", diags)
+	}
+}
+
+func TestStoredChartsSettingReachesMachinectl(t *testing.T) {
+	client := machinectl.Client{Program: filepath.Join(t.TempDir(), "machinectl"), Secrets: "unused"}
+	if err := os.WriteFile(client.Program, []byte("#!/bin/sh\necho \"$@\" >&2; exit 2"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, isSet := range []bool{false, true} {
+		_, err := client.Diff(t.Context(), clusterModel{UseStoredCharts: types.BoolValue(isSet)}.request())
+		if err == nil || strings.Contains(err.Error(), "--use-stored-charts") != isSet {
+			t.Errorf("use_stored_charts = %v: %v", isSet, err)
+		}
 	}
 }
