@@ -297,3 +297,26 @@ fn diagnostics_on_an_older_agent_advise_an_upgrade() {
         );
     }
 }
+
+#[test]
+fn support_archive_has_no_kubernetes_audit_events_of_an_older_agent() {
+    let workstation = Workstation::new();
+    let (port, machine) = workstation.start_machine();
+    machine.log_lines.lock().unwrap().extend([
+        r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","requestObject":"first body"}"#
+            .to_owned(),
+        r#"2027-01-01T00:00:00Z AUDIT: id="1" uri="second body""#.to_owned(),
+        "an ordinary line".to_owned(),
+    ]);
+    let home = workstation.home.path();
+    run(
+        home,
+        &format!("context add demo --secrets secrets.yaml -n cp1=127.0.0.1:{port}"),
+    );
+    let texts = workstation.unpack(Path::new(run(home, "support").1.trim()));
+    let log = file_content(&texts, "cp1/logs/kubelet.txt");
+    assert!(
+        log.contains("an ordinary line") && !log.contains(" body"),
+        "{log}"
+    );
+}

@@ -61,14 +61,14 @@ impl PodLogReader {
             let files = paths.iter().map(|path| source.open_file(path));
             let mut files = files.collect::<io::Result<VecDeque<_>>>()?;
             if request.tail > 0 {
-                seek_to_last_lines(&mut files, request.tail)?;
+                seek_to_last_lines(&mut files, request.tail, source.omits_audit_log)?;
             }
             io::Result::Ok(files)
         };
         let files =
             open().map_err(|error| anyhow::anyhow!("cannot open the log of pod {pod}: {error}"))?;
         Ok(Self {
-            parser: RecordParser::new(container.clone(), scrubber),
+            parser: RecordParser::new(container.clone(), scrubber, source.omits_audit_log),
             source,
             container,
             files,
@@ -148,9 +148,15 @@ impl PodLogReader {
 }
 
 /// Drops files and seeks, so that `count` complete lines remain to be read.
-fn seek_to_last_lines(files: &mut VecDeque<File>, mut count: u32) -> io::Result<()> {
+fn seek_to_last_lines(
+    files: &mut VecDeque<File>,
+    mut count: u32,
+    omits_stdout: bool,
+) -> io::Result<()> {
     for index in (0..files.len()).rev() {
-        if let Some(offset) = records::offset_of_last_lines(&files[index], &mut count)? {
+        if let Some(offset) =
+            records::offset_of_last_lines(&files[index], &mut count, omits_stdout)?
+        {
             files[index].seek(SeekFrom::Start(offset))?;
             files.drain(..index);
             break;

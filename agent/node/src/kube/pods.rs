@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use machine_plan::formats::audit_log::contains_audit_event;
 use machine_plan::render::STATIC_POD_DIR;
 use machine_plan::render::files::RenderedFile;
 
@@ -125,7 +126,17 @@ fn tail(path: &Path) -> Vec<String> {
     };
     let bytes = read().unwrap_or_default();
     // A CRI log line has four fields: time, stream, F or P (full or partial), and text.
-    let text = |line: &str| line.splitn(4, ' ').nth(3).map(str::to_owned);
+    // Readers see these lines, so the API server's audit log is left out.
+    let is_api_server = path
+        .parent()
+        .is_some_and(|parent| parent.ends_with("kube-apiserver"));
+    let text = |line: &str| {
+        let [_, stream, _, text] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let is_audit = is_api_server && (stream != "stderr" || contains_audit_event(text));
+        (!is_audit).then(|| text.to_owned())
+    };
     String::from_utf8_lossy(&bytes)
         .lines()
         .filter_map(text)
@@ -160,5 +171,15 @@ mod tests {
         assert_eq!(last_crash_log(count, &path), tail(&path));
         assert!(newest_log(logs.path(), "etcd", "cp2", "0123").is_none());
         assert!(newest_log(logs.path(), "kube-apiserver", "cp1", "0123").is_none());
+    }
+
+    #[test]
+    fn crash_excerpt_of_the_api_server_has_no_audit_events() {
+        let logs = tempfile::tempdir().unwrap();
+        let path = logs.path().join("kube-apiserver/0.log");
+        std::fs::create_dir(logs.path().join("kube-apiserver")).unwrap();
+        let text = b"cut off in a request body\nT stdout F a request body\nT stderr F panic\n";
+        crate::durable::write_atomically(&path, text, 0o644).unwrap();
+        assert_eq!(tail(&path), ["panic"]);
     }
 }

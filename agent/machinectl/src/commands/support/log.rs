@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use machine_plan::formats::audit_log::contains_audit_event;
 use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest, PodLogsRequest};
 use tonic::{Code, Response, Status, Streaming};
 
@@ -117,7 +118,10 @@ async fn read(
             .await
             .map_err(|status| link.grpc_status_to_failure("logs", &status))?
         {
-            tail.push(logs::format_log_line(None, &line, with_unit));
+            // Older agents send the audit log if the API server writes it to standard output.
+            if !contains_audit_event(&line.message) {
+                tail.push(logs::format_log_line(None, &line, with_unit));
+            }
         }
         Ok(())
     });

@@ -38,14 +38,17 @@ pub struct PodLogSource {
     /// If set, only the pods with the UIDs that this function returns match. Any pod can take the
     /// name of a static pod, but the API server assigns that pod's UID.
     pub(super) allowed_uids: Option<Box<dyn Fn() -> Vec<String> + Send>>,
+    /// Whether to leave out the Kubernetes audit log, which may contain Secrets.
+    pub(super) omits_audit_log: bool,
 }
 
 impl PodLogSource {
-    /// Selects one of the agent's static pods, and refuses every other pod.
+    /// Selects one of the agent's static pods, and refuses every other pod. Operators may read the result.
     pub fn static_pod(config: &MachineConfig, name: &str) -> Result<Self, DiagnosticError> {
         match static_pod_component(config, name) {
             Some(component) => Ok(Self {
                 allowed_uids: Some(Box::new(move || manifest_changes::recent_uids(component))),
+                omits_audit_log: component == "kube-apiserver",
                 ..Self::any_pod(config, component)?
             }),
             None if name.contains('/') => Err(DiagnosticError::NotAllowed(format!(
@@ -66,6 +69,7 @@ impl PodLogSource {
             logs: pod_logs_dir(config),
             pod,
             allowed_uids: None,
+            omits_audit_log: false,
         })
     }
 

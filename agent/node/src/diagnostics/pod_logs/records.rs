@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use machine_config::SecretScrubber;
+use machine_plan::formats::audit_log::contains_audit_event;
 use machined_proto::v1::LogLine;
 
 use super::CHUNK_BYTES;
@@ -47,14 +48,17 @@ fn parse_record(bytes: &[u8]) -> Option<Record<'_>> {
 pub(super) struct RecordParser {
     container: String,
     scrubber: SecretScrubber,
+    /// Drops stdout, to which an API server writes nothing but its audit log, and audit events in stderr.
+    omits_audit_log: bool,
     record: Vec<u8>,
     /// The time and text of the unfinished line of stdout and of stderr.
     unfinished: [Option<(i64, Vec<u8>)>; 2],
 }
 
 impl RecordParser {
-    pub(super) fn new(container: String, scrubber: SecretScrubber) -> Self {
+    pub(super) fn new(container: String, scrubber: SecretScrubber, omits_audit_log: bool) -> Self {
         Self {
+            omits_audit_log,
             container,
             scrubber,
             record: Vec::new(),
@@ -76,6 +80,9 @@ impl RecordParser {
             let Some(record) = parse_record(&complete) else {
                 continue;
             };
+            if self.omits_audit_log && !record.is_stderr {
+                continue;
+            }
             let stream = usize::from(record.is_stderr);
             let (_, text) = self.unfinished[stream].get_or_insert((record.time_ms, Vec::new()));
             text.extend(record.text);
@@ -96,36 +103,43 @@ impl RecordParser {
     pub(super) fn finish(&mut self) -> Vec<LogLine> {
         let unfinished = std::mem::take(&mut self.unfinished).into_iter().flatten();
         unfinished
-            .map(|(time_ms, text)| self.to_line(time_ms, &text, true))
+            .filter_map(|(time_ms, text)| self.to_line(time_ms, &text, true))
             .collect()
     }
 
     fn take_line(&mut self, stream: usize) -> Option<LogLine> {
         let (time_ms, text) = self.unfinished[stream].take()?;
-        Some(self.to_line(time_ms, &text, text.len() == MAX_BUFFERED_BYTES))
+        self.to_line(time_ms, &text, text.len() == MAX_BUFFERED_BYTES)
     }
 
-    fn to_line(&self, time_ms: i64, text: &[u8], is_truncated: bool) -> LogLine {
+    fn to_line(&self, time_ms: i64, text: &[u8], is_truncated: bool) -> Option<LogLine> {
         let mut message = self
             .scrubber
             .scrub(String::from_utf8_lossy(text).into_owned());
+        if self.omits_audit_log && contains_audit_event(&message) {
+            return None;
+        }
         if is_truncated {
             let length = message.len().saturating_sub(REDACTION_MARGIN_BYTES);
             message.truncate(message.floor_char_boundary(length));
             message.push_str(" [line truncated]");
         }
-        LogLine {
+        Some(LogLine {
             time_ms,
             unit: self.container.clone(),
             message,
             priority: PRIORITY,
-        }
+        })
     }
 }
 
 /// Reads the file backwards, and returns the offset after which `count` lines remain. If the file
 /// does not have more lines than that, returns `None` and reduces `count` by the file's lines.
-pub(super) fn offset_of_last_lines(file: &File, count: &mut u32) -> io::Result<Option<u64>> {
+pub(super) fn offset_of_last_lines(
+    file: &File,
+    count: &mut u32,
+    omits_stdout: bool,
+) -> io::Result<Option<u64>> {
     let mut end = file.metadata()?.len();
     let mut next_record = end;
     let mut buffer = vec![0; CHUNK_BYTES + MAX_HEADER_BYTES];
@@ -138,7 +152,9 @@ pub(super) fn offset_of_last_lines(file: &File, count: &mut u32) -> io::Result<O
             .filter(|at| buffer[at - 1] == b'\n');
         for at in after_newlines.chain((start == 0).then_some(0)) {
             let header = &buffer[at..read.min(at + MAX_HEADER_BYTES)];
-            if parse_record(header).is_some_and(|record| record.ends_line) {
+            let counts =
+                |record: Record<'_>| record.ends_line && (record.is_stderr || !omits_stdout);
+            if parse_record(header).is_some_and(counts) {
                 let Some(remaining) = count.checked_sub(1) else {
                     return Ok(Some(next_record));
                 };

@@ -21,6 +21,7 @@ fn source(logs: &Path) -> PodLogSource {
         logs: logs.to_owned(),
         pod: "kube-system/etcd-cp1".to_owned(),
         allowed_uids: None,
+        omits_audit_log: false,
     }
 }
 
@@ -179,7 +180,7 @@ fn secret_is_redacted_even_if_records_or_the_length_limit_split_it() {
         .flat_map(|secret| secret.expose().lines());
     let secret = lines.max_by_key(|line| line.len()).unwrap();
     let (head, rest) = secret.split_at(20);
-    let mut parser = RecordParser::new(String::new(), SecretScrubber::new([&secrets]));
+    let mut parser = RecordParser::new(String::new(), SecretScrubber::new([&secrets]), false);
     let other_stream = full("between").replace("stderr", "stdout");
     let lines = parser.push((partial(head) + &other_stream + &full(rest)).as_bytes());
     assert_eq!(
@@ -191,4 +192,42 @@ fn secret_is_redacted_even_if_records_or_the_length_limit_split_it() {
         let message = parser.push(full(&long).as_bytes()).remove(0).message;
         assert!(message.ends_with("[line truncated]") && !message.contains(&head[..10]));
     }
+}
+
+#[test]
+fn operator_gets_the_api_server_log_without_the_audit_log() {
+    let config = "apiVersion: machined/v1\nkind: MachineConfig\n\
+        machine: {role: controlplane, hostname: cp1}\n\
+        cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10,\n  \
+        kubernetesVersion: v1.37.0}\n";
+    let config = machine_config::parse_and_validate(config.as_bytes())
+        .unwrap()
+        .config;
+    let logs = tempfile::tempdir().unwrap();
+    let event = r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","requestObject":{"data":1}}"#;
+    let stdout = |text: &str| full(text).replace("stderr", "stdout");
+    let text = [
+        full("started"),
+        full(event),
+        full("ready"),
+        stdout("rest of an event"),
+        stdout(event),
+    ];
+    let file = "kube-system_kube-apiserver-cp1_01/kube-apiserver/0.log";
+    put(logs.path().join(file), text.concat());
+    let read = |source: Result<PodLogSource, _>, tail| {
+        let source = PodLogSource {
+            logs: logs.path().to_owned(),
+            allowed_uids: None,
+            ..source.unwrap()
+        };
+        drain(&mut open(source, |request| request.tail = tail).unwrap())
+    };
+    let for_operator = || PodLogSource::static_pod(&config, "kube-apiserver");
+    assert_eq!(read(for_operator(), 0), ["started", "ready"]);
+    assert_eq!(read(for_operator(), 1), ["ready"]);
+    assert_eq!(
+        read(PodLogSource::any_pod(&config, "kube-apiserver"), 0).len(),
+        5
+    );
 }
