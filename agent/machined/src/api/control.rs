@@ -170,6 +170,8 @@ pub trait ResetControl: Send + Sync {
 pub trait SystemDiskControl: Send + Sync {
     /// Describes a key of an encrypted volume that failed its last test.
     fn disk_key_failure(&self) -> Option<String>;
+    /// Asks the config's Tang servers, and describes the failure if none responds.
+    fn tang_outage(&self) -> BoxFuture<'_, Option<String>>;
     /// Returns the mirror's state, or `None` if the machine has a single system disk.
     fn mirror_status(&self) -> Option<MirrorStatus>;
     /// Requests a rebuild onto the disk with this serial number or WWN, without waiting for it.

@@ -1,5 +1,6 @@
 //! Implements the API's access to the mirror and the encryption of the system disks.
 
+use futures_util::future::BoxFuture;
 use machine_node::NodeError;
 use machine_node::storage::{encryption, mirror};
 use machine_plan::storage::mirror::status::MirrorStatus;
@@ -10,6 +11,10 @@ use crate::api::control::SystemDiskControl;
 impl SystemDiskControl for RealNodeControl {
     fn disk_key_failure(&self) -> Option<String> {
         encryption::disk_key_failure()
+    }
+
+    fn tang_outage(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(encryption::tang_outage())
     }
 
     fn mirror_status(&self) -> Option<MirrorStatus> {

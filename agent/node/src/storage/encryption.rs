@@ -315,6 +315,17 @@ pub fn disk_key_failure() -> Option<String> {
     Some(format!("the {volume} volume: {why}"))
 }
 
+/// Asks the Tang servers now, because the monitor's last test may be an hour old. Describes the
+/// failure if none that has unlocked the volumes responds with its pinned key.
+pub async fn tang_outage() -> Option<String> {
+    let mut servers = DiskKeys::read_rendered()?.tang?.servers;
+    let report: KeyReport = read_runtime_file(REPORT_FILE).unwrap_or_default();
+    let by_volume = || report.tang_thumbprints.values();
+    servers.retain(|server| by_volume().all(|tested| tested.contains(&server.thumbprint)));
+    let error = tang::require_a_responding_server(&servers).await.err()?;
+    Some(format!("the volumes: {error}"))
+}
+
 /// Returns the conditions of the machine's encrypted volumes.
 pub fn encryption_conditions() -> Vec<Condition> {
     let report = read_runtime_file(REPORT_FILE).unwrap_or_default();

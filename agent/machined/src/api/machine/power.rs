@@ -95,11 +95,12 @@ impl MachineHandler {
                 operation.verb,
                 MachineOperationKind::Reboot | MachineOperationKind::Upgrade { .. }
             );
-            if let Some(why) = parts
-                .control
-                .disk_key_failure()
-                .filter(|_| boots_again && !force)
-            {
+            let key_failure = match parts.control.disk_key_failure() {
+                _ if !boots_again || force => None,
+                None => parts.control.tang_outage().await,
+                known => known,
+            };
+            if let Some(why) = key_failure {
                 return Err(anyhow!(
                     "this machine might stay locked after a reboot, because a key does not unlock {why}; \
                      repair the TPM or the Tang servers, or use --force if you can type the recovery key on the console"

@@ -57,6 +57,19 @@ async fn machine_with_a_failed_disk_key_refuses_a_reboot_but_shuts_down() {
 }
 
 #[tokio::test]
+async fn reboot_is_refused_if_the_tang_servers_have_failed_since_the_last_key_test() {
+    let served = start_api().await;
+    *served.control.tang_outage.lock().unwrap() = Some("no Tang server".to_owned());
+    let mut client = client(&served, "machined:operator").await;
+    let refused = client
+        .reboot(v1::RebootRequest::default())
+        .await
+        .unwrap_err();
+    assert!(refused.message().contains("no Tang server"), "{refused}");
+    assert!(served.operations.current_operation().is_none());
+}
+
+#[tokio::test]
 async fn machine_needed_for_quorum_refuses_reboot_unless_forced() {
     let served = start_api().await;
     *served.control.shutdown_refusal.lock().unwrap() = Some("1 of 3 voters".to_owned());

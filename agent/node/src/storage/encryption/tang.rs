@@ -16,6 +16,7 @@ use anyhow::ensure;
 use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use machine_config::types::TangServer;
 use machine_pki::Secret;
 use machine_plan::storage::encryption::tang::NetworkFiles;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,24 @@ pub(crate) const SERVER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 #[error("no Tang server is available: {}", .0.join("; "))]
 pub(crate) struct NoTangServer(Vec<String>);
+
+/// Asks each server once, and returns as soon as one advertises its pinned key.
+pub(super) async fn require_a_responding_server(
+    servers: &[TangServer],
+) -> Result<(), NoTangServer> {
+    let mut attempts = FuturesUnordered::new();
+    for server in servers {
+        attempts.push(async move { (server.address, exchange::advertised_keys(server).await) });
+    }
+    let mut reasons = Vec::new();
+    while let Some((address, result)) = attempts.next().await {
+        match result {
+            Ok(_) => return Ok(()),
+            Err(error) => reasons.push(format!("{address}: {error:#}")),
+        }
+    }
+    Err(NoTangServer(reasons))
+}
 
 /// The data that is sealed to the TPM. Later releases must be able to read it.
 #[derive(Serialize, Deserialize)]

@@ -402,3 +402,16 @@ async fn volume_without_its_token_gets_no_slot_for_the_tpm_alone() {
     check(&settings(&servers)).await;
     assert_unlocks(&luks).await;
 }
+
+#[tokio::test]
+async fn check_before_a_reboot_needs_one_server_with_its_pinned_key() {
+    let _tpm = TestTpm::enter_root();
+    let servers = [TestTang::new(), TestTang::new()];
+    let pinned = settings(&servers).servers;
+    let check = || crate::storage::encryption::tang::require_a_responding_server(&pinned);
+    servers[0].stop();
+    check().await.unwrap();
+    servers[1].rotate_keys();
+    let error = check().await.unwrap_err().to_string();
+    assert!(error.contains("does not advertise the key"), "{error}");
+}
