@@ -200,6 +200,7 @@ pub fn preview_reset(
             .kept
             .push("the disk of the etcd volume, because that disk was not found".to_owned());
     }
+    let mut keeps_pod_volume = false;
     for disk in all.iter().filter(|disk| !system_disks.contains(disk)) {
         let unusable_reason = disk.unusable.filter(|why| *why != DISK_IN_USE_REASON);
         let holds_etcd = Some(disk) == etcd_disk;
@@ -211,6 +212,7 @@ pub fn preview_reset(
                 && unusable_reason.is_none()
                 && !disk.usb
                 && !holds_pod_volume);
+        keeps_pod_volume |= holds_pod_volume && !selected;
         let id = DiskId::from_disk(disk);
         let refusal = match id.find_unique_disk(all) {
             None => Some(
@@ -243,6 +245,13 @@ pub fn preview_reset(
                 preview.wipe.disks.push(id);
             }
         }
+    }
+    if scope == WipeScope::Everything && keeps_pod_volume {
+        preview.warnings.push(
+            "the disks of pod volumes are kept, because other machines may use them; to wipe one \
+             that belongs to this machine alone, add --disk with its serial number or WWN"
+                .to_owned(),
+        );
     }
     preview
 }

@@ -23,26 +23,23 @@ pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<Stri
 
 /// Returns the paths of the disks that a full reset keeps as pod volumes.
 ///
-/// Drivers such as TopoLVM create logical volumes on the node's own disks, which are wiped. A volume
-/// group or a pool on a SAN may hold other nodes' volumes, even if this node has mounted nothing.
+/// A volume group on a shared SAS or hypervisor disk looks like that of a local driver such as
+/// TopoLVM, so any group with a mounted volume is kept. A group or a pool that is visibly shared may
+/// hold other nodes' volumes even if this node has mounted nothing.
 pub(super) fn find_disks_to_keep(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
     let mapped: Vec<_> = mountinfo.lines().filter_map(mapped_device).collect();
     let kept = disks.iter().filter(|disk| {
         let may_be_shared = || {
             is_on_san(disk) || has_other_path(disk, disks) || has_part(disk, &is_in_shared_group)
         };
-        is_used_without_lvm(disk, &mapped) || (has_part(disk, &is_pooled) && may_be_shared())
+        has_part(disk, &|part| is_csi_volume(part, &mapped))
+            || (has_part(disk, &is_pooled) && may_be_shared())
     });
     kept.map(|disk| disk.path.clone()).collect()
 }
 
 fn has_part(device: &BlockDevice, is_match: &dyn Fn(&BlockDevice) -> bool) -> bool {
     is_match(device) || device.children.iter().any(|part| has_part(part, is_match))
-}
-
-fn is_used_without_lvm(device: &BlockDevice, mapped: &[&str]) -> bool {
-    let mut parts = device.children.iter().filter(|part| part.r#type != "lvm");
-    is_csi_volume(device, mapped) || parts.any(|part| is_used_without_lvm(part, mapped))
 }
 
 fn is_csi_volume(device: &BlockDevice, mapped: &[&str]) -> bool {
@@ -117,14 +114,13 @@ mod tests {
     }
 
     #[test]
-    fn disks_of_a_volume_group_are_not_pod_volumes() {
+    fn reset_keeps_a_volume_group_with_a_mounted_csi_volume() {
         let published = "/var/lib/kubelet/pods/1234/volumes/kubernetes.io~csi/pvc-1/mount";
         let mut volume = device("dm-1", &[published], vec![]);
         volume["type"] = "lvm".into();
         let disks = json!([device("sdb", &[], vec![volume]), device("sdc", &[], vec![])]);
         let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
-        assert!(find_disks_to_keep(&disks, "").is_empty());
-        // A mirror must still not be rebuilt onto the disk.
+        assert_eq!(find_disks_to_keep(&disks, ""), ["/dev/sdb"]);
         assert_eq!(find_csi_disks(&disks, ""), ["/dev/sdb"]);
     }
 
