@@ -117,6 +117,7 @@ fn with_spec(key: Key, spec: &Spec) -> anyhow::Result<Key> {
         cdrom: None,
         cloud: None,
         data_disk: None,
+        second_data_disk: None,
         clock: None,
         registry,
         storage,

@@ -167,6 +167,8 @@ pub struct Spec {
     pub cdrom: Option<PathBuf>,
     /// An additional writable disk, whose serial number is `data`.
     pub data_disk: Option<PathBuf>,
+    /// Another writable disk, whose serial number is `second`.
+    pub second_data_disk: Option<PathBuf>,
     /// The hardware clock's time at power-on, such as "2025-01-31T12:00:00".
     pub clock: Option<String>,
     /// A port of this host's loopback, which the machine reaches as [`REGISTRY`].
@@ -373,10 +375,19 @@ impl Machine {
             command.args(["-drive", &drive, "-device", "ahci,id=ahci"]);
             command.args(["-device", "ide-cd,drive=cd,bus=ahci.0"]);
         }
-        if let Some(file) = &spec.data_disk {
-            let drive = format!("if=none,id=written,file={}", file.display());
-            command.args(["-drive", &drive]);
-            command.args(["-device", "virtio-blk-pci,drive=written,serial=data"]);
+        for (serial, file) in [
+            ("data", &spec.data_disk),
+            ("second", &spec.second_data_disk),
+        ] {
+            let Some(file) = file else { continue };
+            command.args([
+                "-drive",
+                &format!("if=none,id={serial},file={}", file.display()),
+            ]);
+            command.args([
+                "-device",
+                &format!("virtio-blk-pci,drive={serial},serial={serial}"),
+            ]);
         }
         let mut forward = format!(
             "user,id=net,restrict=on,hostfwd=tcp:127.0.0.1:{api}-:50000,hostfwd=tcp:127.0.0.1:{kube}-:6443"

@@ -91,12 +91,16 @@ impl Node {
 
     /// Collects the host facts that are needed to compute the desired state.
     pub fn collect_host_facts(&self, entry: &ConfigEntry) -> HostFacts {
+        let mut extensions = extension_boot::observe_extensions(&self.ledger).facts();
+        let volumes = entry.bundle.config.data_volumes();
+        extensions.is_incomplete |=
+            !crate::storage::volumes::missing_volume_conditions(volumes).is_empty();
         HostFacts {
             control_planes: self.ledger.control_plane_addresses(),
             peer_addresses: self.ledger.peer_addresses(),
             seed_network: sources::seed_network::stored_seed_network(),
             platform: Box::new(platform::published_facts()),
-            extensions: extension_boot::observe_extensions(&self.ledger).facts(),
+            extensions,
             ..facts::observe_host(&entry.bundle.config)
         }
     }

@@ -4,6 +4,7 @@ pub mod disk_space;
 pub mod disks;
 pub mod encryption;
 mod fsync;
+pub(crate) mod guard;
 pub mod host_paths;
 pub mod layout;
 pub mod mirror;

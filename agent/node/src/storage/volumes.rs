@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use machine_config::DataVolume;
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::ObservedUnit;
@@ -19,15 +19,15 @@ use machine_plan::storage::disks::{
 };
 use machine_plan::storage::layout::SystemVolume;
 use rustix::fs::{major, minor};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use rustix::mount::{MountFlags, mount};
 
 use crate::conditions::{Condition, ConditionKind};
 use crate::durable;
-use crate::files::{self, ETCD_WAL_DIR};
 use crate::host::programs;
 use crate::storage::{disks, encryption, fsync};
 
 pub(crate) mod encrypted;
+mod mount_point;
 
 /// The systemd unit that mounts the volumes.
 const VOLUMES_UNIT: &str = "machined-volumes.service";
@@ -47,13 +47,16 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The total time to wait for missing disks. Disks behind RAID adapters and USB appear late.
 const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The source name of the read-only tmpfs that is mounted beneath each volume. Whenever the volume is
-/// not mounted, the placeholder prevents writes to the system disk that the volume would later hide.
-const PLACEHOLDER_SOURCE: &str = "machined-volume-missing";
-
 /// Mounts all configured volumes, and records the volumes that could not be mounted.
 pub async fn mount_volumes() -> anyhow::Result<()> {
     let volumes = parse_volumes(std::fs::read_to_string(VOLUMES_FILE))?;
+    if let Err(error) = mount_point::unblock_unconfigured(&volumes) {
+        tracing::warn!("{error:#}");
+    }
+    // One volume's wait for its disk must not leave the others' mount points open. Errors recur below.
+    for wanted in &volumes {
+        let _ = mount_point::block_unless_mounted(Path::new(&wanted.mount_path));
+    }
     let mut missing = BTreeMap::new();
     let deadline = Instant::now() + DISK_WAIT_TIMEOUT;
     for wanted in &volumes {
@@ -83,73 +86,10 @@ async fn ensure_mounted(
     all: &[DataVolume],
     deadline: Instant,
 ) -> anyhow::Result<()> {
-    let mount_point = Path::new(&wanted.mount_path);
-    let is_etcd = wanted.mount_path == ETCD_DATA_DIR;
-    loop {
-        let mounts = std::fs::read_to_string("/proc/self/mounts").context(
-            "cannot read the mount table to check whether the volume is already mounted",
-        )?;
-        match top_mount_source(&mounts, mount_point, is_etcd) {
-            Some(PLACEHOLDER_SOURCE) => break,
-            Some(source) if Path::new(source).exists() => return Ok(()),
-            // Detach lazily. Processes with open files keep their handles and get errors.
-            Some(source) => unmount(mount_point, UnmountFlags::DETACH).with_context(|| {
-                format!("cannot unmount the volume on {source}, whose device has disappeared")
-            })?,
-            None => break mount_placeholder(mount_point, is_etcd)?,
-        }
+    if mount_point::block_unless_mounted(Path::new(&wanted.mount_path))? {
+        find_and_mount(wanted, all, deadline).await?;
     }
-    find_and_mount(wanted, all, deadline).await
-}
-
-/// Blocks the mount point, unless that would hide data.
-fn mount_placeholder(mount_point: &Path, is_etcd: bool) -> anyhow::Result<()> {
-    std::fs::create_dir_all(mount_point)
-        .with_context(|| format!("cannot create directory {}", mount_point.display()))?;
-    let mut entries = std::fs::read_dir(mount_point)
-        .with_context(|| format!("cannot read directory {}", mount_point.display()))?;
-    if is_etcd {
-        // An etcd that fails to join leaves a database, but no write-ahead log.
-        ensure!(
-            matches!(
-                files::has_wal_file(&mount_point.join(ETCD_WAL_DIR)),
-                Probe::Absent
-            ),
-            "cannot mount the etcd volume: this machine's etcd member has its data on the system \
-             disk\nnext: machinectl etcd leave on this machine, then machinectl service restart \
-             machined-volumes, then machinectl etcd join"
-        );
-    } else {
-        ensure!(
-            entries.next().is_none(),
-            "mount point {} is not empty: the volume would hide its contents",
-            mount_point.display()
-        );
-    }
-    let flags = MountFlags::RDONLY;
-    mount(PLACEHOLDER_SOURCE, mount_point, c"tmpfs", flags, None).with_context(|| {
-        format!(
-            "cannot mount a read-only placeholder for the volume on {}",
-            mount_point.display()
-        )
-    })
-}
-
-/// Returns the source of the topmost mount at `mount_point`. If `has_base_mount` is set, the first
-/// mount there is ignored.
-fn top_mount_source<'a>(
-    mounts: &'a str,
-    mount_point: &Path,
-    has_base_mount: bool,
-) -> Option<&'a str> {
-    let mounts = mounts.lines().filter_map(|line| {
-        let (source, rest) = line.split_once(' ')?;
-        Some((source, rest.split(' ').next()?))
-    });
-    let here = mounts.filter(|(_, at)| Path::new(at) == mount_point);
-    here.skip(usize::from(has_base_mount))
-        .last()
-        .map(|(source, _)| source)
+    Ok(())
 }
 
 async fn find_and_mount(
@@ -356,101 +296,34 @@ mod tests {
         assert!(mount_flags(ETCD_DATA_DIR).contains(MountFlags::NOSUID | MountFlags::NOEXEC));
     }
 
-    #[test]
-    fn mount_lookup_returns_the_topmost_mount_at_a_path() {
-        let mounts = format!(
-            "/dev/sda5 /var ext4 rw 0 0\n{PLACEHOLDER_SOURCE} /var/mnt/a tmpfs ro 0 0\n/dev/sdb1 /var/mnt/a ext4 rw 0 0\n\
-             {PLACEHOLDER_SOURCE} /var/mnt/b tmpfs ro 0 0\n"
-        );
-        let at = |mount_point: &str| top_mount_source(&mounts, Path::new(mount_point), false);
-        let over = |mount_point: &str| top_mount_source(&mounts, Path::new(mount_point), true);
-        assert_eq!(over("/var/mnt/a"), Some("/dev/sdb1"));
-        assert_eq!(over("/var/mnt/b"), None);
-        assert_eq!(at("/var/mnt/a"), Some("/dev/sdb1"));
-        assert_eq!(at("/var/mnt/b"), Some(PLACEHOLDER_SOURCE));
-        assert_eq!(at("/var/mnt"), None);
-    }
-
     /// Tests that use the host's `lsblk` and need permission to mount.
     mod real {
+        use rustix::mount::{UnmountFlags, unmount};
+
         use super::*;
+        use crate::storage::guard::is_blocked;
 
         #[tokio::test]
-        async fn mount_point_is_read_only_while_its_disk_is_missing() {
+        async fn mount_point_is_blocked_while_a_lost_disk_is_awaited() {
             let folder = tempfile::tempdir().unwrap();
-            let mount_point = folder.path().join("place");
+            let path = folder.path().join("place");
             let mut data_volume = volume("a");
             data_volume.disk.serial = Some("no such disk".to_owned());
-            data_volume.mount_path = mount_point.display().to_string();
-            for _ in 0..2 {
-                let error = ensure_mounted(&data_volume, &[], Instant::now())
-                    .await
-                    .unwrap_err();
-                assert!(error.to_string().contains("no such disk"), "{error:#}");
-                let refused = std::fs::create_dir(mount_point.join("data")).unwrap_err();
-                assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
-            }
-            // The etcd data must count as unreadable rather than absent. Otherwise a missing disk
-            // would get the etcd member removed from its cluster.
-            let etcd_data = crate::files::has_etcd_data(&mount_point);
-            assert!(matches!(etcd_data, Probe::Unreadable(_)), "{etcd_data:?}");
-            assert!(is_mounted(&mount_point));
-            unmount(&mount_point, UnmountFlags::empty()).unwrap();
-            assert!(!is_mounted(&mount_point));
-            std::fs::create_dir(mount_point.join("data")).unwrap();
-            let error = ensure_mounted(&data_volume, &[], Instant::now())
-                .await
-                .unwrap_err();
-            assert!(error.to_string().contains("not empty"), "{error:#}");
-        }
-
-        #[tokio::test]
-        async fn mount_point_is_never_writable_while_a_lost_disk_is_awaited() {
-            let folder = tempfile::tempdir().unwrap();
-            let mount_point = folder.path().join("place");
-            let mut data_volume = volume("a");
-            data_volume.disk.serial = Some("no such disk".to_owned());
-            data_volume.mount_path = mount_point.display().to_string();
+            data_volume.mount_path = path.display().to_string();
             let attempt = |seconds| {
                 let deadline = Instant::now() + Duration::from_secs(seconds);
-                ensure_mounted(&data_volume, &[], deadline)
+                tokio::time::timeout(
+                    Duration::from_secs(3),
+                    ensure_mounted(&data_volume, &[], deadline),
+                )
             };
-            attempt(0).await.unwrap_err();
-            // A read-only file system on a device that does not exist stands for the lost volume.
-            mount(
-                "/dev/lost",
-                &mount_point,
-                c"tmpfs",
-                MountFlags::RDONLY,
-                None,
-            )
-            .unwrap();
-            let waiting = tokio::time::timeout(Duration::from_secs(1), attempt(600)).await;
-            let written = std::fs::create_dir(mount_point.join("data"));
-            let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
-            while unmount(&mount_point, UnmountFlags::empty()).is_ok() {}
-            assert!(waiting.is_err() && written.is_err());
-            let top = top_mount_source(&mounts, &mount_point, false);
-            assert_eq!(top, Some(PLACEHOLDER_SOURCE));
-
-            // Without an earlier attempt, the path is blocked before the wait too.
-            let waiting = tokio::time::timeout(Duration::from_secs(1), attempt(600)).await;
-            let written = std::fs::create_dir(mount_point.join("data"));
-            while unmount(&mount_point, UnmountFlags::empty()).is_ok() {}
-            assert!(waiting.is_err() && written.is_err());
-        }
-
-        #[test]
-        fn only_a_write_ahead_log_counts_as_an_etcd_member_on_the_system_disk() {
-            let folder = tempfile::tempdir().unwrap();
-            std::fs::create_dir_all(folder.path().join("member/snap")).unwrap();
-            mount_placeholder(folder.path(), true).unwrap();
-            unmount(folder.path(), UnmountFlags::empty()).unwrap();
-            let logs = folder.path().join(ETCD_WAL_DIR);
-            std::fs::create_dir(&logs).unwrap();
-            std::fs::File::create(logs.join("0-0.wal")).unwrap();
-            let error = mount_placeholder(folder.path(), true).unwrap_err();
-            assert!(error.to_string().contains("etcd leave"), "{error:#}");
+            let blocked_at_boot = attempt(600).await.is_err() && is_blocked(&path);
+            // A file system on a device that does not exist stands for the lost volume.
+            mount("/dev/lost", &path, c"tmpfs", MountFlags::empty(), None).unwrap();
+            let was_usable = !is_blocked(&path);
+            let blocked_after_loss = attempt(600).await.is_err() && is_blocked(&path);
+            while unmount(&path, UnmountFlags::empty()).is_ok() {}
+            assert!(blocked_at_boot && was_usable && blocked_after_loss);
         }
     }
 }

@@ -42,7 +42,7 @@ pub struct ExtensionFacts {
     /// The version of each active extension, by name.
     pub versions: BTreeMap<String, String>,
     pub runtime_handlers: BTreeMap<String, RuntimeHandler>,
-    /// Whether the machine booted without an extension that it should have, or lacks an extension's storage.
+    /// Whether the machine booted without an extension that it should have, or lacks a volume or an extension's storage.
     pub is_incomplete: bool,
     /// Whether this boot's set has yet to pass its health checks.
     pub on_trial: bool,

@@ -1,18 +1,14 @@
-//! Blocks the mount points of missing datasets, so that only the pods that use them wait.
-//!
-//! A guard is a FUSE mount without a server: every access at or below it fails with `ENOTCONN`. kubelet
-//! and containerd then refuse the volume and retry, whereas they would accept a read-only directory.
-//! A guard lasts until the next boot, so it does not affect a release that is rolled back to.
+//! Blocks the mount points of missing datasets with [guards](crate::storage::guard).
 
 use std::collections::BTreeSet;
-use std::ffi::CString;
-use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
+use std::path::Path;
 
 use anyhow::Context;
 use machine_plan::extensions::storage::StorageProblem;
 use machine_plan::extensions::storage::zfs::{Mount, parse_mounts};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+pub(super) use crate::storage::guard::is_blocked;
+use crate::storage::guard::{block, unblock};
 
 const GUARD_SOURCE: &str = "machined-pool-missing";
 
@@ -27,14 +23,14 @@ pub(super) fn block_only(paths: &BTreeSet<String>) -> anyhow::Result<Vec<Storage
     for Mount { source, path, .. } in read_mounts()? {
         if source == format!("{GUARD_SOURCE}:{path}")
             && !paths.contains(&path)
-            && let Err(error) = unblock(&path)
+            && let Err(error) = unblock(Path::new(&path))
         {
             tracing::warn!("cannot unblock {path}: {error}");
         }
     }
     // Parents sort first, and their guards cover their children.
     let failures = paths.iter().filter_map(|path| {
-        let error = block(path).err()?;
+        let error = block(Path::new(path), &format!("{GUARD_SOURCE}:{path}")).err()?;
         let message = format!("cannot block the mount point of a missing dataset: {error}");
         Some(StorageProblem::missing(
             path,
@@ -45,47 +41,10 @@ pub(super) fn block_only(paths: &BTreeSet<String>) -> anyhow::Result<Vec<Storage
     Ok(failures.collect())
 }
 
-pub(super) fn is_blocked(path: &str) -> bool {
-    std::fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotConnected)
-}
-
-fn block(path: &str) -> io::Result<()> {
-    if is_blocked(path) {
-        return Ok(());
-    }
-    std::fs::create_dir_all(path)?;
-    // Closing the device at the end of this function disconnects the mount.
-    let device = std::fs::File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/fuse")?;
-    let options = CString::new(format!(
-        "fd={},rootmode=40000,user_id=0,group_id=0,allow_other",
-        device.as_raw_fd()
-    ))?;
-    let flags = MountFlags::RDONLY | MountFlags::NODEV | MountFlags::NOSUID;
-    mount(
-        format!("{GUARD_SOURCE}:{path}"),
-        path,
-        c"fuse",
-        flags,
-        options.as_c_str(),
-    )?;
-    Ok(())
-}
-
-/// Never unmounts a working file system that has been mounted over the guard.
-fn unblock(path: &str) -> io::Result<()> {
-    if is_blocked(path) {
-        unmount(path, UnmountFlags::DETACH)?;
-    }
-    Ok(())
-}
-
 /// Returns the path as the mount table shows it, even if the path is blocked or does not exist.
 pub(super) fn resolve(path: &str) -> String {
     let mut resolved = std::path::PathBuf::new();
-    for part in std::path::Path::new(path) {
+    for part in Path::new(path) {
         resolved.push(part);
         if let Ok(target) = std::fs::read_link(&resolved) {
             let joined = resolved.with_file_name(target);
