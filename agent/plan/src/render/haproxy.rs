@@ -11,6 +11,8 @@ use crate::render::files::RenderedFile;
 
 const CONFIG_PATH: &str = "/etc/haproxy/haproxy.cfg";
 
+const ALERT_SOCKET: &str = "abns@machined-no-api-server";
+
 /// The loopback port on which the node-local load balancer listens.
 pub const LOAD_BALANCER_PORT: u16 = 7445;
 
@@ -26,10 +28,8 @@ pub fn haproxy_files(
     is_joining: bool,
 ) -> Option<Vec<RenderedFile>> {
     let file = || {
-        RenderedFile::world_readable(
-            CONFIG_PATH,
-            config_text(&backend_servers(config, facts, is_joining)),
-        )
+        let (servers, last_resort) = backend_servers(config, facts, is_joining);
+        RenderedFile::world_readable(CONFIG_PATH, config_text(&servers, &last_resort))
     };
     let wanted = config.has_node_load_balancer() && config.role().is_kubernetes_node();
     wanted.then(|| vec![file()])
@@ -46,16 +46,20 @@ pub fn kube_api_url_for_node(config: &MachineConfig) -> String {
     }
 }
 
-/// Returns the `server` entries of HAProxy's backends.
+/// Returns the `server` entries of HAProxy's backends, and the address of the last resort.
 ///
 /// A worker balances across all control planes, and uses the cluster endpoint while it knows none.
 /// A control plane prefers its own API server, and uses the others while that is not ready. While
 /// it is joining, it prefers the others, because HAProxy would treat the missing local server as up
 /// until two checks have failed.
 ///
-/// The final entry has no health check and is the last resort: a server that is too slow to pass
-/// its check may still respond.
-fn backend_servers(config: &MachineConfig, facts: &HostFacts, is_joining: bool) -> Vec<String> {
+/// The last resort only has to accept connections: a server that is too slow to pass its health
+/// check may still respond.
+fn backend_servers(
+    config: &MachineConfig,
+    facts: &HostFacts,
+    is_joining: bool,
+) -> (Vec<String>, String) {
     let control_planes = &facts.control_planes;
     let own = config.role().is_control_plane().then_some(facts.node_ip);
     let others_first = is_joining && control_planes.iter().any(|ip| Some(*ip) != own);
@@ -100,8 +104,7 @@ fn backend_servers(config: &MachineConfig, facts: &HostFacts, is_joining: bool) 
             None => format!("{endpoint}{lookup}"),
         },
     };
-    servers.push(format!("last {last_resort} no-check backup"));
-    servers
+    (servers, last_resort)
 }
 
 /// Renders `haproxy.cfg`. The health checks act like a client: they verify TLS against the
@@ -116,7 +119,11 @@ fn backend_servers(config: &MachineConfig, facts: &HostFacts, is_joining: bool) 
 /// However, every API server returns 403 for a few seconds after it starts, even to authorized
 /// clients, because it loads the RBAC rules last. Servers that return 403 are therefore used only
 /// if no server reports ready.
-fn config_text(servers: &[String]) -> String {
+///
+/// Without any server, clients get a TLS alert from a listener that has no certificate. Kubernetes'
+/// clients would retry a closed connection ten times, and kubelet makes several requests before it
+/// starts a static pod.
+fn config_text(servers: &[String], last_resort: &str) -> String {
     let mut text = format!(
         "global
     log stdout format raw daemon notice
@@ -142,15 +149,23 @@ defaults
 frontend kube-apiserver
     bind 127.0.0.1:{LOAD_BALANCER_PORT}
     use_backend ready if {{ nbsrv(ready) gt 0 }}
-    default_backend any
+    use_backend any if {{ nbsrv(any) gt 0 }}
+    use_backend listening if {{ nbsrv(listening) gt 0 }}
+    default_backend none
+
+frontend no-api-server
+    no log
+    bind {ALERT_SOCKET} ssl strict-sni
+
+backend none
+    server alert {ALERT_SOCKET}
+
+backend listening
+    server last {last_resort} check inter 10s fastinter 1s downinter 500ms fall 2 rise 1 \
+observe layer4 error-limit 1 on-error mark-down
 "
     );
-    // The final entry has no health check, so it is not part of the `ready` backend.
-    let checked = &servers[..servers.len().saturating_sub(1)];
-    for (name, expected, interval, servers) in [
-        ("ready", "200|401", "3s", checked),
-        ("any", "200|401|403", "10s", servers),
-    ] {
+    for (name, expected, interval) in [("ready", "200|401", "3s"), ("any", "200|401|403", "10s")] {
         text.push_str(&format!(
             "
 backend {name}

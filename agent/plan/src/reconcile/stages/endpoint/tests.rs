@@ -147,23 +147,29 @@ fn joining_control_plane_prefers_other_api_servers_in_its_load_balancer() {
         let FileContent::Plain(text) = &unit.files[0].content else {
             panic!("expected a plain-text HAProxy config")
         };
-        let (ready, any) = text.split_once("\nbackend any\n").unwrap();
-        // A server without a health check must not be in the backend of ready servers.
-        assert!(ready.contains("^(200|401)$") && !ready.contains("no-check"));
+        let (before, any) = text
+            .split_once(
+                "
+backend any
+",
+            )
+            .unwrap();
+        let last = before.lines().filter(|line| line.contains("server last"));
         let lines = any
             .lines()
-            .filter_map(|line| line.strip_prefix("    server "));
+            .chain(last.filter_map(|line| line.split(" check").next()));
+        let lines = lines.filter_map(|line| line.strip_prefix("    server "));
         lines.map(str::to_owned).collect::<Vec<_>>()
     };
     let first = [
         "self 10.0.2.15:6443",
         "cp-10-0-2-16 10.0.2.16:6443 backup",
-        "last 10.0.2.15:6443 no-check backup",
+        "last 10.0.2.15:6443",
     ];
     let joining = [
         "self 10.0.2.15:6443 backup",
         "cp-10-0-2-16 10.0.2.16:6443",
-        "last 10.0.2.16:6443 no-check backup",
+        "last 10.0.2.16:6443",
     ];
     assert_eq!(servers(Some(true), &others), first);
     for learner in [None, Some(false)] {
