@@ -13,6 +13,8 @@ use crate::{NodeError, boot, files};
 
 const NOTE_NAME: &str = "static-pod-changes";
 
+const KUBELET_START_NOTE_NAME: &str = "kubelet-restarted-at";
+
 const MAX_EARLIER_UIDS: usize = 4;
 
 /// The last change to each manifest, by pod name.
@@ -86,7 +88,16 @@ pub(crate) fn recent_uids(name: &str) -> Vec<String> {
 
 /// Records that kubelet is about to start, and will know only the current manifests.
 pub(crate) fn record_kubelet_start() -> Result<(), NodeError> {
+    let path = per_boot_note_path(KUBELET_START_NOTE_NAME);
+    let restarted_at = files::read_per_boot_note(&path).map(|_| boot::uptime());
+    files::write_per_boot_note(&path, &serde_json::json!(restarted_at).to_string())?;
     update(|changes| changes.reset_for_new_kubelet(boot::uptime()))
+}
+
+/// Returns the uptime of kubelet's last start, unless that was the first start of this boot.
+pub(crate) fn kubelet_restarted_at() -> Option<Duration> {
+    let text = files::read_per_boot_note(&per_boot_note_path(KUBELET_START_NOTE_NAME))?;
+    serde_json::from_str(&text).ok()?
 }
 
 /// Restarts the timeout of a component whose outdated pod the agent has stopped.

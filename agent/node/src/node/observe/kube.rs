@@ -230,6 +230,7 @@ impl KubeProbeResults {
             },
             applied: files::read_per_boot_note(&per_boot_note_path("applied")),
             api_server_manifest_removed_at: api_server_stop::manifest_removed_at(),
+            kubelet_restarted_at: crate::kube::manifest_changes::kubelet_restarted_at(),
             renewed: machine.last_restart.load(Ordering::Relaxed),
             static_pods: pods::static_pod_restart_counts(desired.pod_logs_dir(), &desired.hostname),
             pending_static_pods: self.pending_pods,

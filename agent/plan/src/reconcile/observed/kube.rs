@@ -26,6 +26,9 @@ pub struct ObservedKubernetes {
     /// The uptime at which the agent last removed the API server's manifest in this boot.
     #[serde(skip)]
     pub api_server_manifest_removed_at: Option<Duration>,
+    /// The uptime at which the agent last restarted kubelet. The first start of a boot does not count.
+    #[serde(skip)]
+    pub kubelet_restarted_at: Option<Duration>,
     /// The Kubernetes Secrets that no encryption key in the config can decrypt. Checked only if the
     /// API server does not become ready.
     pub locked_secrets: Vec<String>,

@@ -6,10 +6,10 @@ use std::time::Duration;
 use machine_config::Role;
 
 use super::context::{StageContext, plan_changed_file_writes};
-use super::etcd;
 use super::units::{
     is_unit_up_to_date, may_be_running, plan_unit_files_and_start, was_started_with_inputs,
 };
+use super::{etcd, kubelet_handover};
 use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::DesiredUnit;
@@ -28,7 +28,7 @@ const API_SERVER_RESTART_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// drain is skipped if the kubelet is not running, since nothing could stop the pods.
 pub(super) fn plan_kubelet_start_or_restart(ctx: &StageContext<'_>) -> Verdict {
     let restarts = |action: &Action| matches!(action, Action::RestartUnit { .. });
-    match plan_kubelet_unit(ctx) {
+    match kubelet_handover::delay_restart_while_pods_stop(ctx, plan_kubelet_unit(ctx)) {
         Verdict::Act { actions } if must_wait_for_api_server(ctx, &actions) => Verdict::waiting(
             "the kubelet will restart once the local API server has restarted and is ready",
         ),

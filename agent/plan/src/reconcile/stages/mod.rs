@@ -19,6 +19,7 @@ mod etcd_start;
 mod firewall;
 mod host;
 mod kubelet;
+mod kubelet_handover;
 mod leadership;
 mod lock_release;
 mod maintenance_lock;
@@ -193,6 +194,7 @@ pub fn plan_all_stages(
         };
         stages.push((stage, verdict));
     }
+    kubelet_handover::delay_manifest_changes(&ctx, &mut stages);
     let mut plan = ReconcilePlan { stages };
     let recording = RECORDING_STAGES.map(|(stage, planner)| (stage, planner(&ctx, &plan)));
     plan.stages.extend(recording);

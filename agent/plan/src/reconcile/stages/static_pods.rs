@@ -13,7 +13,8 @@ use std::time::Duration;
 use machine_config::ComponentKind;
 
 use super::context::StageContext;
-use super::{kubelet, pods};
+use super::{kubelet, maintenance_lock, pods};
+use crate::etcd::membership::reason_not_to_restart_member;
 use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::DesiredUnit;
@@ -22,7 +23,7 @@ use crate::reconcile::verdict::Verdict;
 
 /// How long kubelet may take to stop an outdated pod. kubelet needs up to 20 s to notice a change,
 /// and kills the container after a grace period of 30 s. Neither time depends on the CPU's speed.
-const POD_STOP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const POD_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long kubelet may take to create a pod's sandbox. The container's image is pulled afterwards.
 pub const POD_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -51,7 +52,11 @@ pub(super) fn plan_stuck_pod_replacement(ctx: &StageContext<'_>) -> Verdict {
         state_partition.is_some_and(|space| space.free_bytes == 0 || space.free_files == Some(0));
     let restart = restart_if_kubelet_is_stable(ctx, unit).filter(|_| !is_full);
     let (mut actions, mut needs_restart) = (Vec::new(), false);
+    let quorum_risk = reason_to_keep_outdated_etcd(ctx);
     for (name, pod) in pending.iter().filter(|(_, pod)| is_overdue(pod)) {
+        if name == "etcd" && quorum_risk.is_some() {
+            continue;
+        }
         // An outdated pod is better than none if the replacement cannot start.
         if !pod.outdated_sandboxes.is_empty() && (restart.is_some() || !pod.has_manifest) {
             actions.push(Action::StopOutdatedPod {
@@ -70,7 +75,9 @@ pub(super) fn plan_stuck_pod_replacement(ctx: &StageContext<'_>) -> Verdict {
     let reasons = pending.iter().map(|(name, pod)| describe(name, pod));
     let reason = reasons.collect::<Vec<_>>().join("; ");
     let hostname = &ctx.desired.hostname;
-    if is_full {
+    if let Some(why) = quorum_risk {
+        Verdict::waiting(format!("{reason}, and etcd must keep running: {why}"))
+    } else if is_full {
         Verdict::needs_operator(
             format!("{reason}, and the state partition is full"),
             format!("machinectl host usage -n {hostname}"),
@@ -83,6 +90,17 @@ pub(super) fn plan_stuck_pod_replacement(ctx: &StageContext<'_>) -> Verdict {
     } else {
         Verdict::waiting(reason)
     }
+}
+
+/// Checks the quorum again, because another member may have failed since the manifest was written.
+/// A removed manifest and a recovery stop etcd on purpose.
+fn reason_to_keep_outdated_etcd(ctx: &StageContext<'_>) -> Option<String> {
+    let pod = ctx.observed.kube.pending_static_pod("etcd")?;
+    let operation = ctx.observed.orders.etcd.seen();
+    let is_plain_restart = pod.has_manifest && operation.is_none_or(|operation| operation.done);
+    let (members, local) = maintenance_lock::etcd_members_and_local_member(ctx)?;
+    let is_serving = pod.is_outdated_container_running && local.is_responding();
+    reason_not_to_restart_member(members, local.id).filter(|_| is_plain_restart && is_serving)
 }
 
 fn is_overdue(pod: &PendingStaticPod) -> bool {

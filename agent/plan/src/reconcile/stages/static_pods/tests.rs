@@ -238,3 +238,61 @@ fn maintenance_lock_is_held_until_the_pod_is_replaced() {
     let summary = lock::describe_stage(Stage::MaintenanceLock, &desired, &observed);
     assert!(summary.contains("does not match its manifest"), "{summary}");
 }
+
+#[test]
+fn outdated_etcd_pod_keeps_running_while_the_quorum_needs_it() {
+    let desired = lock::desired();
+    let mut observed = lock::healthy_state(&desired, 3);
+    let pod = PendingStaticPod {
+        is_outdated_container_running: true,
+        ..stuck(120)
+    };
+    observed.kube.pending_static_pods = Probe::Seen([("etcd".to_owned(), pod)].into());
+    let planned = |observed: &_| lock::describe_stage(Stage::StaticPods, &desired, observed);
+    assert!(planned(&observed).starts_with("stop the outdated pod etcd"));
+    let Probe::Seen(members) = &mut observed.etcd.members else {
+        panic!("no members")
+    };
+    members[2].applied = Probe::Absent;
+    let summary = planned(&observed);
+    assert!(summary.contains("etcd must keep running"), "{summary}");
+}
+
+/// Returns a settled control plane whose API server needs a new manifest.
+fn with_outdated_api_server_manifest() -> ObservedState {
+    let mut observed = control_plane_with(stuck(0));
+    observed.kube.pending_static_pods = Probe::Absent;
+    lock::mark_outdated(&mut observed, desired().api_server.as_ref());
+    observed
+}
+
+#[test]
+fn manifest_is_not_replaced_together_with_a_kubelet_restart_or_right_after_it() {
+    const WRITE: &str = "write /etc/kubernetes/manifests/kube-apiserver.yaml";
+    let mut observed = with_outdated_api_server_manifest();
+    assert_eq!(planned_for(Stage::ControlPlane, &observed), [WRITE]);
+
+    let kubelet_file = desired().kubelet.unwrap().files[0].clone();
+    lock::mark_outdated(&mut observed, Some(&kubelet_file));
+    kubelet_unit(&mut observed).inputs = Some("other".to_owned());
+    assert!(planned_for(Stage::Kubelet, &observed).contains(&RESTART.to_owned()));
+    assert_eq!(planned_for(Stage::ControlPlane, &observed)[0], "waits");
+
+    let mut observed = with_outdated_api_server_manifest();
+    observed.kube.kubelet_restarted_at = Some(observed.host.up);
+    observed.host.up += Duration::from_secs(9);
+    assert_eq!(planned_for(Stage::ControlPlane, &observed)[0], "waits");
+    observed.host.up += Duration::from_secs(1);
+    assert_eq!(planned_for(Stage::ControlPlane, &observed), [WRITE]);
+}
+
+#[test]
+fn kubelet_is_not_restarted_while_it_stops_a_static_pod() {
+    let planned_after = |seconds| {
+        let mut observed = control_plane_with(stuck(seconds));
+        kubelet_unit(&mut observed).inputs = Some("other".to_owned());
+        planned_for(Stage::Kubelet, &observed)
+    };
+    assert_eq!(planned_after(119)[0], "waits");
+    assert_eq!(planned_after(120), [RESTART]);
+}
