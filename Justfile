@@ -90,8 +90,6 @@ rooms:
 [group('parts of check')]
 unit: nextest
     cargo nextest run {{ without_e2e }}
-    @.ci/tool go >/dev/null
-    {{ go_env }} go -C image/components/heap test -count=1 .
     # Doc tests run only if there are any, because cargo needs a minute to find none.
     ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --doc --quiet
 
@@ -265,11 +263,12 @@ e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter)
 [private]
 e2e-containers filter="": image (run-suite "containers" filter)
 
-# container machines: reboots and a rollout under requests, rollbacks, and the uplink | root | 35 min
+# container machines: reboots and a rollout under requests, rollbacks, registries, and MetalLB | root, Go | 40 min
 [private]
-e2e-containers-long filter="": image && (run-suite "containers-long" filter "--no-capture" (cache / "current-image") (justfile_directory() / "target/releases-containers"))
+e2e-containers-long filter="": image helm && (run-suite "containers-long" filter "--no-capture" (cache / "current-image") (justfile_directory() / "target/releases-containers"))
     @.ci/tool docker-registry >/dev/null
     @bash -c '. image/lib.sh; need_packages slirp4netns' containers-long
+    image/peer/cluster-addons.sh build metallb
     FAULTY="damaged kubelet-crashes" MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/releases.sh target/releases-containers 0.0.1
 
 # first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 30 min

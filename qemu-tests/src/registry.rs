@@ -63,6 +63,21 @@ impl Registry {
         Self::filled_by(home, "addons.sh", &[&image, &folder])
     }
 
+    /// Starts a registry with add-ons that `cluster-addons.sh` has built, and copies their charts to `home`.
+    pub fn with_cluster_addons_at(
+        address: SocketAddr,
+        home: &Path,
+        addons: &[&str],
+    ) -> anyhow::Result<Self> {
+        let folder = home.display().to_string();
+        Self::filled_at(
+            address,
+            home,
+            "cluster-addons.sh",
+            &[&["push", &folder], addons].concat(),
+        )
+    }
+
     /// Starts a registry and runs a script to fill it. The script gets the registry's URL as its
     /// last argument.
     pub(crate) fn filled_by(home: &Path, script: &str, words: &[&str]) -> anyhow::Result<Self> {
@@ -71,7 +86,7 @@ impl Registry {
     }
 
     /// Like [`Self::filled_by`], on an address that includes the loopback interface.
-    pub(crate) fn filled_at(
+    fn filled_at(
         address: SocketAddr,
         home: &Path,
         script: &str,

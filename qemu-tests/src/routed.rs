@@ -61,14 +61,9 @@ impl<'a> RoutedCluster<'a> {
     /// test's directory.
     pub(crate) fn new(topology: &'static Topology, test_dir: &'a TestDir) -> anyhow::Result<Self> {
         network::enter(topology.nodes)?;
-        let home = test_dir.path().display().to_string();
         let registry = (!topology.addons.is_empty()).then(|| {
-            Registry::filled_at(
-                (Ipv4Addr::UNSPECIFIED, REGISTRY_PORT).into(),
-                test_dir.path(),
-                "cluster-addons.sh",
-                &[&["push", &home], topology.addons].concat(),
-            )
+            let address = (Ipv4Addr::UNSPECIFIED, REGISTRY_PORT).into();
+            Registry::with_cluster_addons_at(address, test_dir.path(), topology.addons)
         });
         Ok(Self {
             topology,
