@@ -20,7 +20,7 @@ pub use deadline::{OperationDeadline, OperationTimeout};
 pub use dns::until_cluster_dns_is_ready;
 pub use poll::PollOutcome;
 pub use progress::{ProgressPrinter, hide_in_progress_lines, set_verbose_progress};
-pub use tolerance::Tolerance;
+pub use tolerance::{Tolerance, is_observing};
 
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};

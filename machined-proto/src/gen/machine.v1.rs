@@ -487,7 +487,8 @@ pub struct Stage {
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
     /// What a blocked stage waits for: "waits" (time or another machine), "needs-help" (an operator, see next_step) or
-    /// "needs-bootstrap". More values may be added. Empty for other verdicts.
+    /// "needs-bootstrap". "observing" means that restarted components work, and are watched for a while. More values may be added.
+    /// Empty for other verdicts.
     #[prost(string, tag = "4")]
     pub cause: ::prost::alloc::string::String,
     /// The suggested next step, if there is one. message also ends with this text.

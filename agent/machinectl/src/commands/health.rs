@@ -294,10 +294,11 @@ fn stage_findings(
 ) -> Vec<HealthFinding> {
     // Skip held stages: each waits for another stage, which is reported instead.
     let unsettled = status.stages.iter().filter(|stage| {
-        !matches!(
-            StageVerdict::parse(&stage.verdict),
-            Some(StageVerdict::Settled | StageVerdict::Held)
-        )
+        !wait::is_observing(stage)
+            && !matches!(
+                StageVerdict::parse(&stage.verdict),
+                Some(StageVerdict::Settled | StageVerdict::Held)
+            )
     });
     let findings = unsettled.map(|stage| {
         // If the stage needs manual action, the machine reports the next step.

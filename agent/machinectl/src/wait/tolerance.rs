@@ -1,7 +1,8 @@
 //! Decides whether a machine works, although it waits for something that only the cluster's
-//! workloads can provide.
+//! workloads can provide, or still observes its restarted components.
 
 use machine_plan::formats::api_states::StageVerdict;
+use machine_plan::reconcile::verdict::BlockedCause;
 use machined_proto::v1::{Stage, StatusResponse};
 
 /// The problems that a wait ignores. The default tolerates nothing.
@@ -11,6 +12,8 @@ pub struct Tolerance {
     pub missing_pod_network: bool,
     /// The API server has refused an object, for example because the object's webhook is not running.
     pub refused_objects: bool,
+    /// Restarted components work, but have not been up for the full observation period.
+    pub observation: bool,
 }
 
 impl Tolerance {
@@ -18,6 +21,7 @@ impl Tolerance {
     pub const BEFORE_ENROLMENT: Self = Self {
         missing_pod_network: true,
         refused_objects: true,
+        observation: true,
     };
 
     /// Returns the status as it would be without the tolerated problems.
@@ -27,6 +31,7 @@ impl Tolerance {
         };
         let is_tolerated = |stage: &Stage| {
             lacks_pod_network(stage)
+                || (self.observation && is_observing(stage))
                 || (self.refused_objects
                     && stage.name == "cluster"
                     && stage.verdict == StageVerdict::Failed)
@@ -47,6 +52,11 @@ impl Tolerance {
         }
         status
     }
+}
+
+/// Whether the stage only waits to see if restarted components stay up.
+pub fn is_observing(stage: &Stage) -> bool {
+    stage.cause == BlockedCause::Observing.as_str()
 }
 
 #[cfg(test)]
@@ -80,7 +90,7 @@ mod tests {
     fn only_the_named_problems_are_tolerated() {
         let network = Tolerance {
             missing_pod_network: true,
-            refused_objects: false,
+            ..Tolerance::default()
         };
         let (nothing, both) = (Tolerance::default(), Tolerance::BEFORE_ENROLMENT);
         let etcd = ["etcd", "blocked", "needs-help"];
@@ -91,12 +101,16 @@ mod tests {
             (true, true)
         );
         assert_eq!(settled_and_ready(both, &[REFUSED]), (true, false));
+        let observing = ["ready", "blocked", "observing"];
+        assert!(settled_and_ready(both, &[observing]).0);
         for (tolerance, stages) in [
             (nothing, &[NO_NETWORK][..]),
             (network, &[REFUSED, NO_NETWORK]),
             (both, &[etcd, NO_NETWORK]),
             (both, &[REFUSED, starting]),
             (both, &[]),
+            (network, &[observing]),
+            (both, &[etcd, observing]),
         ] {
             assert_eq!(
                 settled_and_ready(tolerance, stages),

@@ -61,6 +61,10 @@ impl CrashLoopDetector {
         for (name, pod) in kube.pending_static_pods.seen().into_iter().flatten() {
             if !pod.is_created || pod.is_outdated_container_running {
                 self.forget_restart_history(name);
+                // The API server's earlier crashes may be the outdated etcd's fault.
+                if name == "etcd" {
+                    self.forget_restart_history("kube-apiserver");
+                }
             }
         }
         let mut loops = Vec::new();
@@ -162,5 +166,24 @@ mod tests {
         };
         assert!((6..10).all(|restarts| !is_looping(restarts, Some(&port_is_taken))));
         assert!(!is_looping(10, None) && is_looping(12, None));
+    }
+
+    #[test]
+    fn api_server_crashes_from_before_a_change_of_etcd_are_forgotten() {
+        let mut detector = CrashLoopDetector::default();
+        let mut is_looping = |restarts, replaces_etcd: bool| {
+            let pending = replaces_etcd.then(|| ("etcd".to_owned(), PendingStaticPod::default()));
+            let kube = ObservedKubernetes {
+                static_pods: [("kube-apiserver".to_owned(), restarts)].into(),
+                pending_static_pods: Probe::Seen(pending.into_iter().collect()),
+                ..ObservedKubernetes::default()
+            };
+            !detector
+                .detect_static_pod_loops(&kube, Duration::ZERO)
+                .is_empty()
+        };
+        assert!(!is_looping(0, false) && is_looping(4, false));
+        assert!(!is_looping(4, true) && !is_looping(5, false));
+        assert!(is_looping(7, false));
     }
 }

@@ -52,10 +52,13 @@ pub struct ObjectMeta {
 impl ObjectMeta {
     /// Returns the creation time in Unix seconds, or 0 if it is missing or invalid.
     fn creation_time(&self) -> i64 {
-        let at = self.creation_timestamp.as_deref().unwrap_or_default();
-        at.parse::<jiff::Timestamp>()
-            .map_or(0, jiff::Timestamp::as_second)
+        unix_seconds_or_zero(self.creation_timestamp.as_deref())
     }
+}
+
+fn unix_seconds_or_zero(timestamp: Option<&str>) -> i64 {
+    let parsed = timestamp.unwrap_or_default().parse::<jiff::Timestamp>();
+    parsed.map_or(0, jiff::Timestamp::as_second)
 }
 
 /// A Kubernetes Node, with only the fields that the agent reads.
@@ -118,6 +121,8 @@ pub struct ObjectCondition {
     pub kind: String,
     pub status: String,
     pub message: Option<String>,
+    #[serde(rename = "lastHeartbeatTime")]
+    heartbeat: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -232,6 +237,7 @@ impl NodeObject {
         let message = ready.and_then(|c| c.message.clone());
         ObservedNode {
             ready: ready.is_some_and(|c| c.status == "True"),
+            heartbeat: ready.map_or(0, |c| unix_seconds_or_zero(c.heartbeat.as_deref())),
             silent: ready.is_some_and(|c| c.status == "Unknown"),
             ready_message: message
                 .unwrap_or_else(|| "the node has no Ready condition yet".to_owned()),

@@ -95,6 +95,9 @@ pub enum BlockedCause {
     NeedsHelp,
     /// The stage waits for `machinectl bootstrap`.
     NeedsBootstrap,
+    /// The restarted components run with their new settings and are ready. The stage only waits to
+    /// see whether they stay up, which is not needed if another machine has survived the same change.
+    Observing,
 }
 
 impl BlockedCause {
@@ -105,6 +108,7 @@ impl BlockedCause {
             Self::Waits => "waits",
             Self::NeedsHelp => "needs-help",
             Self::NeedsBootstrap => "needs-bootstrap",
+            Self::Observing => "observing",
         }
     }
 }

@@ -97,6 +97,9 @@ pub struct MachineStatusReport {
     pub cancel_reason: Option<String>,
     /// The reason why the machine is not ready to serve the cluster, or `None` if it is ready.
     pub not_ready: Option<String>,
+    /// Whether the machine's only reason not to be ready is that it still observes restarted
+    /// components, which work so far.
+    pub is_only_observing: bool,
     /// The machine's etcd and Kubernetes minor versions, if they were requested and the agent
     /// reports them.
     pub minors: Option<MinorVersionStatus>,

@@ -106,15 +106,23 @@ pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> R
 
 /// Ignores the health of Kubernetes on machines that are rotating the machine API's CA. That
 /// rotation restarts nothing, and must also work in a damaged cluster.
+///
+/// In the other passes of a rotation, only the first machine is observed after its restarts.
 fn without_irrelevant_health<'a>(
     rollout: &Rollout,
     observed: &'a RolloutObservation,
 ) -> Cow<'a, RolloutObservation> {
     let mut observed = Cow::Borrowed(observed);
     for machine in &rollout.machines {
+        let is_first = rollout.proved.is_empty()
+            && matches!(
+                machine.state,
+                MachineUpgradeState::Upgrading { .. }
+                    | MachineUpgradeState::Proving { ordered: true }
+            );
         if let RolloutStep::KeyRotation(step) = rollout.current_step(machine)
-            && step.scope == RotationScope::MachineApi
             && let Some(Ok(report)) = observed.to_mut().reports.get_mut(&machine.name)
+            && (step.scope == RotationScope::MachineApi || (report.is_only_observing && !is_first))
         {
             report.not_ready = None;
         }

@@ -8,7 +8,7 @@ use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRequest};
 
 use super::observed::{Survey, SurveyedMachine};
-use super::pacing::Pacing;
+use super::pacing::{ConfigChange, Pacing};
 use super::plan::{Action, Plan, RolloutTarget, Step};
 use super::{ManagedCluster, architectures, compare, report};
 use crate::args::{
@@ -93,7 +93,15 @@ impl Executor<'_> {
             }
             Action::DeleteNode => self.delete_node(name).await,
             Action::UpdateConfig => {
-                self.update_config(entry, machine).await?;
+                let change = machine
+                    .difference()
+                    .map(|compared| ConfigChange::new(entry, compared));
+                let is_new = change
+                    .as_ref()
+                    .is_none_or(|change| !self.pacing.has_observed(change));
+                self.update_config(entry, machine, is_new).await?;
+                self.pacing
+                    .record_observed(change.filter(|_| self.plan.is_running));
                 self.cluster.old_addresses.remove(name);
                 Ok(())
             }
@@ -156,10 +164,13 @@ impl Executor<'_> {
         target.ok_or_else(|| Failure::failed(format!("{} has no address", entry.name)))
     }
 
+    /// Sends the config. If no machine has made the same change yet, also waits to see whether the
+    /// restarted components stay up.
     async fn update_config(
         &self,
         entry: &MachineEntry,
         machine: &SurveyedMachine,
+        is_new_change: bool,
     ) -> Result<(), Failure> {
         let held = machine
             .configured()
@@ -189,7 +200,8 @@ impl Executor<'_> {
         }
         // The new config may move the machine to the address in the file.
         let target = target_of(entry).unwrap_or(target);
-        self.wait_until_healthy(&target, response.generation).await
+        self.wait_until_applied(&target, response.generation, is_new_change)
+            .await
     }
 
     /// Sends a machine the extension files for the config that it has from the cluster file.
@@ -211,16 +223,26 @@ impl Executor<'_> {
         target: &Target,
         generation: u64,
     ) -> Result<(), Failure> {
+        self.wait_until_applied(target, generation, true).await
+    }
+
+    async fn wait_until_applied(
+        &self,
+        target: &Target,
+        generation: u64,
+        observes: bool,
+    ) -> Result<(), Failure> {
         let (session, started) = (&self.cluster.session, Instant::now());
         let remaining = || self.args.timeout.saturating_sub(started.elapsed());
         let progress = &mut ProgressPrinter::new(target.label());
         let applied = WaitGoal::Applied(generation);
         // The next survey finds a problem that remains, and a later step waits for its end.
-        let tolerance = if self.plan.is_adding_machines() {
+        let mut tolerance = if self.plan.is_adding_machines() {
             Tolerance::BEFORE_ENROLMENT
         } else {
             self.cluster.tolerance_of(target.label())
         };
+        tolerance.observation = !observes;
         // A machine still waits for a bootstrap until it has found the bootstrapped machine.
         while wait::until_goal_tolerating(
             session,

@@ -1,12 +1,15 @@
 //! Holds a reboot or reset until the cluster file's `rollout.pause` has passed and its
-//! `rollout.waitFor` gates are open.
+//! `rollout.waitFor` gates are open, and remembers which config changes have been observed.
 
 use std::time::Duration;
 
+use machine_config::Role;
+use machine_config::cluster_file::{FieldChange, MachineEntry};
 use machined_proto::v1::{CheckGatesRequest, CheckGatesResponse};
 use tokio::time::Instant;
 
 use super::execute::Executor;
+use super::observed::ConfigDifference;
 use super::plan::Action;
 use crate::command;
 use crate::failure::{Failure, FailureKind};
@@ -16,14 +19,43 @@ use crate::wait::{PollOutcome, ProgressPrinter};
 
 const GATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The completed steps of a run that affect the wait before its next reboot or reset.
+/// A config update, in a form that is equal for machines that make the same change.
+#[derive(Debug, PartialEq)]
+pub(super) struct ConfigChange {
+    role: Role,
+    fields: Vec<FieldChange>,
+    changes_secrets: bool,
+}
+
+impl ConfigChange {
+    pub(super) fn new(entry: &MachineEntry, compared: &ConfigDifference) -> Self {
+        Self {
+            role: entry.role,
+            fields: compared.changes.clone(),
+            changes_secrets: compared.secrets_change,
+        }
+    }
+}
+
+/// The completed steps of a run that affect its later waits.
 #[derive(Default)]
 pub(super) struct Pacing {
     has_bootstrapped: bool,
     last_reboot_or_reset: Option<Instant>,
+    observed_changes: Vec<ConfigChange>,
 }
 
 impl Pacing {
+    /// Whether a machine has stayed healthy for the full observation period after this change.
+    pub(super) fn has_observed(&self, change: &ConfigChange) -> bool {
+        self.observed_changes.contains(change)
+    }
+
+    pub(super) fn record_observed(&mut self, change: Option<ConfigChange>) {
+        let change = change.filter(|change| !self.has_observed(change));
+        self.observed_changes.extend(change);
+    }
+
     pub(super) fn record_completed(&mut self, action: Action) {
         match action {
             Action::Bootstrap => self.has_bootstrapped = true,

@@ -187,6 +187,7 @@ impl ManagedCluster {
         wait::Tolerance {
             missing_pod_network: !self.expects_ready(name),
             refused_objects: false,
+            observation: true,
         }
     }
 }

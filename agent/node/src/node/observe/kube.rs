@@ -13,6 +13,8 @@ use machine_plan::reconcile::observed::{
     KubeProxyRemnants, ObservedHost, ObservedKubernetes, ObservedNode, ObservedPeerNode,
     PendingStaticPod,
 };
+use machine_plan::reconcile::stages::STABILIZATION_PERIOD;
+use machine_plan::render::LEADER_ELECTED_COMPONENTS;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 use super::ObserveContext;
@@ -34,6 +36,7 @@ pub(super) struct KubeProbeResults {
     serving: Probe<Arc<[KubeletServingCsr]>>,
     serving_reported: BTreeMap<String, BTreeSet<String>>,
     pending_pods: Probe<BTreeMap<String, PendingStaticPod>>,
+    controller_not_listening: Option<&'static str>,
 }
 
 pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbeResults {
@@ -78,7 +81,23 @@ pub(super) async fn query_api_servers(context: &ObserveContext<'_>) -> KubeProbe
         serving,
         serving_reported,
         pending_pods,
+        controller_not_listening: Box::pin(find_controller_not_listening(context)).await,
     }
+}
+
+/// Probes only while the `ready` stage needs the result, because each connection is logged.
+async fn find_controller_not_listening(context: &ObserveContext<'_>) -> Option<&'static str> {
+    let restarted = context.node.last_restart.load(Ordering::Relaxed);
+    let age = (crate::time::now_ms() / 1000).abs_diff(restarted);
+    if !context.desired.role.is_control_plane() || age > STABILIZATION_PERIOD.as_secs() {
+        return None;
+    }
+    for (name, port) in LEADER_ELECTED_COMPONENTS {
+        if !crate::kube::retire::may_be_listening_on_localhost(port).await {
+            return Some(name);
+        }
+    }
+    None
 }
 
 /// Probes the cluster's endpoint, but only if this machine has no other way to know that its
@@ -205,6 +224,7 @@ impl KubeProbeResults {
                         &manifest.path,
                     )
             }),
+            controller_not_listening: self.controller_not_listening,
             endpoint: self.endpoint,
             cluster_minor: self.minors.0,
             api_server_minor: self.minors.1,

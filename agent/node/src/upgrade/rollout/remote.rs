@@ -20,6 +20,7 @@ use machine_plan::formats::digest::digest;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::formats::stable_text::operation_end_reason;
 use machine_plan::reconcile::stage::Stage;
+use machine_plan::reconcile::verdict::BlockedCause;
 use machine_plan::rollout::{
     LEADER_LEASE, MIXED_ROLLOUTS_FEATURE, MachineProgress, MachineStatusReport,
     MachineUpgradeState, OperationInProgress, PAGED_ROLLOUT_RECORDS_FEATURE, PreflightReply,
@@ -462,6 +463,11 @@ fn report_from_status(
     if unsettled_stage.is_some_and(|one| one.verdict == StageVerdict::Held) {
         unsettled_stage = status.stages.iter().find(unsettled);
     }
+    let required = STAGES_REQUIRED_FOR_HEALTH.into_iter().filter_map(stage);
+    let is_only_observing = status.looked_at == status.generation
+        && required
+            .filter(unsettled)
+            .all(|one| one.cause == BlockedCause::Observing.as_str());
     let has_feature = |name: &str| version.features.iter().any(|feature| feature == name);
     Ok(MachineStatusReport {
         boot_id: to_truncated_single_line(&version.boot_id, 64),
@@ -485,6 +491,7 @@ fn report_from_status(
                 .unwrap_or_default(),
             id: operation.id,
         }),
+        is_only_observing,
         cancel_reason: None,
         minors: None,
         rotation: None,

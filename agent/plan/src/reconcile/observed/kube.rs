@@ -23,6 +23,9 @@ pub struct ObservedKubernetes {
     /// server that responds is then still the previous one.
     #[serde(skip)]
     pub api_server_pod_is_pending: bool,
+    /// The controller manager or the scheduler, if its port is closed. Probed only shortly after a restart.
+    #[serde(skip)]
+    pub controller_not_listening: Option<&'static str>,
     /// The uptime at which the agent last removed the API server's manifest in this boot.
     #[serde(skip)]
     pub api_server_manifest_removed_at: Option<Duration>,
@@ -148,6 +151,9 @@ pub struct ObservedNode {
     pub ready: bool,
     /// The message of the node's Ready condition.
     pub ready_message: String,
+    /// When kubelet last reported the Ready condition, in Unix seconds; 0 if unknown.
+    #[serde(skip)]
+    pub heartbeat: i64,
     /// Whether the kubelet has not reported its status within the cluster's grace period.
     pub silent: bool,
     /// The version that the node's kubelet reports.

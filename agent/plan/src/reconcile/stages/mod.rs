@@ -42,6 +42,7 @@ use crate::reconcile::observed::ObservedState;
 use crate::reconcile::stage::Stage;
 use crate::reconcile::verdict::{ReconcilePlan, Verdict};
 use context::StageContext;
+pub use node::STABILIZATION_PERIOD;
 pub use settings::advance_settings_trials;
 pub use static_pods::POD_CREATION_TIMEOUT;
 

@@ -11,16 +11,16 @@ use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::DesiredState;
 use crate::reconcile::observed::{ObservedNode, ObservedState};
-use crate::reconcile::verdict::Verdict;
+use crate::reconcile::verdict::{BlockedCause, Verdict};
 use crate::render::files::RenderedFile;
 use crate::render::{
-    self, ConfigManagedKeys, MANAGED_KEYS_ANNOTATION, NodePatch, REMOVE_WORKER_ROLE_SENTINEL,
-    WORKER_ROLE_ANNOTATION,
+    self, ConfigManagedKeys, LEADER_ELECTED_COMPONENTS, MANAGED_KEYS_ANNOTATION, NodePatch,
+    REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION,
 };
 
 /// How long changed components must stay up before the change counts as applied. The kubelet
 /// notices a manifest within 20 s, and restarts a crashing pod three times in the next 70 s.
-const STABILIZATION_PERIOD: Duration = Duration::from_secs(90);
+pub const STABILIZATION_PERIOD: Duration = Duration::from_secs(90);
 
 pub(super) fn plan_node_metadata(ctx: &StageContext<'_>) -> Verdict {
     if !ctx.desired.role.is_kubernetes_node() {
@@ -205,9 +205,7 @@ pub(super) fn wait_for_node_ready(ctx: &StageContext<'_>) -> Verdict {
         // noticed only after 40 s.
         Ok(node) if node.ready => {
             if ctx.is_within_period_since(STABILIZATION_PERIOD, ctx.observed.kube.renewed) {
-                Verdict::waiting(
-                    "the node is Ready; waiting to confirm that the restarted Kubernetes components stay up",
-                )
+                observe_restarted_components(ctx, node)
             } else {
                 Verdict::Settled
             }
@@ -225,6 +223,33 @@ pub(super) fn wait_for_node_ready(ctx: &StageContext<'_>) -> Verdict {
         }
         Ok(node) => Verdict::waiting(format!("the node is not Ready: {}", node.ready_message)),
         Err(verdict) => verdict,
+    }
+}
+
+fn observe_restarted_components(ctx: &StageContext<'_>, node: &ObservedNode) -> Verdict {
+    let kube = &ctx.observed.kube;
+    let kubelet_age = kube
+        .kubelet_restarted_at
+        .map(|at| ctx.observed.host.up.saturating_sub(at));
+    // A starting kubelet reports its status at once. Both times are rounded to seconds.
+    let is_status_older = |age| ctx.elapsed_since(node.heartbeat) > age + Duration::from_secs(1);
+    if kubelet_age.is_some_and(is_status_older) {
+        return Verdict::waiting(
+            "waiting for the restarted kubelet to report that the node is Ready",
+        );
+    }
+    let is_pending = |name: &&str| kube.may_static_pod_be_outdated(name);
+    let mut names = ["etcd", "kube-apiserver"]
+        .into_iter()
+        .chain(LEADER_ELECTED_COMPONENTS.map(|(name, _)| name));
+    let starting = names.find(is_pending).or(kube.controller_not_listening);
+    match starting.or(kube.api_server_pod_is_pending.then_some("kube-apiserver")) {
+        Some(name) => Verdict::waiting(format!("waiting for {name} to run with its current manifest")),
+        None => Verdict::Blocked {
+            cause: BlockedCause::Observing,
+            reason: "the node is Ready; waiting to confirm that the restarted Kubernetes components stay up".to_owned(),
+            next_step: None,
+        },
     }
 }
 

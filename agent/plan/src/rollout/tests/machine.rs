@@ -80,6 +80,8 @@ pub(super) struct SimulatedMachine {
     kubelet_with_os: Option<u16>,
     /// Whether the machine's agent is too old to upgrade the kubelet together with the OS.
     pub ignores_kubelet_with_os: bool,
+    /// How long the machine observes its components after a pass of the Kubernetes keys.
+    pub observation_seconds: u64,
 }
 
 pub(super) fn old_version() -> OsVersion {
@@ -138,6 +140,7 @@ impl SimulatedMachine {
             previous_extensions: None,
             kubelet_with_os: None,
             ignores_kubelet_with_os: false,
+            observation_seconds: 0,
         }
     }
 
@@ -166,7 +169,13 @@ impl SimulatedMachine {
                 report.trial = TrialBootState::InProgress(String::new())
             }
             SimulatedState::Up { from } => {
-                report.not_ready = (from > now).then(|| "the node is not Ready".to_owned())
+                let restart = self.passes.get(&RotationScope::Kubernetes);
+                let is_recent = |(_, at): &(_, u64)| {
+                    (*at..at.saturating_add(self.observation_seconds)).contains(&now)
+                };
+                report.is_only_observing = from <= now && restart.is_some_and(is_recent);
+                report.not_ready = (from > now || report.is_only_observing)
+                    .then(|| "the node is not Ready".to_owned())
             }
             SimulatedState::Draining { until } => {
                 // One pod leaves every 15 minutes during a drain's last three hours.

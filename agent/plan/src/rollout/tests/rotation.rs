@@ -350,3 +350,18 @@ fn hint_after_the_trust_pass_does_not_advise_restarting_all_pods() {
     let hint = world.record.operator_hint();
     assert!(hint.starts_with("run machinectl rotate start"), "{hint}");
 }
+
+#[test]
+fn only_the_first_machine_of_each_pass_is_observed_to_the_end() {
+    let mut machines = cluster(0, 3, 2);
+    machines
+        .iter_mut()
+        .for_each(|one| one.observation_seconds = 500);
+    let mut world = rotating(machines, Forget, 0);
+    world.run_until_phase(RolloutPhase::Done);
+    let requests = &world.upgrade_requests[3 * 5..];
+    assert_eq!(requests.len(), 3 * 5);
+    for (index, pair) in requests.windows(2).enumerate() {
+        assert_eq!(pair[1].1 - pair[0].1 >= 500, index % 5 == 0, "{requests:?}");
+    }
+}

@@ -310,3 +310,33 @@ fn mark_kubelet_active(observed: &mut ObservedState) {
         unit.active_state = "active".to_owned();
     }
 }
+
+#[test]
+fn ready_stage_only_observes_once_the_restarted_components_have_shown_that_they_work() {
+    let desired = desired();
+    let mut restarted = fresh(&desired);
+    restarted.orders.bootstrap_ordered = true;
+    assert!(settle(&desired, &mut restarted, 0).is_settled());
+    restarted.kube.renewed = NOW - 20;
+    restarted.kube.kubelet_restarted_at = Some(restarted.host.up);
+    restarted.host.up += std::time::Duration::from_secs(20);
+    let verdict = |heartbeat, change: fn(&mut ObservedState)| {
+        let mut observed = restarted.clone();
+        if let Probe::Seen(node) = &mut observed.kube.node {
+            node.heartbeat = heartbeat;
+        }
+        change(&mut observed);
+        match plan_single_stage(Stage::Ready, &desired, &observed, NOW) {
+            Some(Verdict::Blocked { cause, reason, .. }) => format!("{}: {reason}", cause.as_str()),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(verdict(NOW - 18, |_| {}).starts_with("observing: "));
+    assert!(verdict(NOW - 25, |_| {}).starts_with("waits: waiting for the restarted kubelet"));
+    let scheduler = verdict(NOW, |now| {
+        now.kube.controller_not_listening = Some("kube-scheduler")
+    });
+    assert!(scheduler.starts_with("waits: waiting for kube-scheduler"));
+    let api_server = verdict(NOW, |now| now.kube.api_server_pod_is_pending = true);
+    assert!(api_server.starts_with("waits: waiting for kube-apiserver"));
+}
