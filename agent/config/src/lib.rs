@@ -75,7 +75,7 @@ pub use scrubber::SecretScrubber;
 pub use secrets::{
     CaCertAndOptionalKey, ClusterSecrets, CredentialScope, DiskRecoverySecrets, EncryptionKeys,
     ExternalEtcdCredentials, MACHINE_CERT_ORGANIZATION, MachineRecoveryKey, RegistryCredentials,
-    ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey,
+    ServiceAccountKeyPair, UserCredentials, WorkerCertAndKey, registry_server_name,
 };
 pub use seed_network::{
     PhysicalNic, SeedFinding, SeedNetwork, is_cloud_init_network_config, network_config_v1,

@@ -131,6 +131,15 @@ impl RegistryCredentials {
     }
 }
 
+/// Returns one name for all spellings of a registry server: Docker Hub's hosts, and the default port.
+#[must_use]
+pub fn registry_server_name(host: &str) -> &str {
+    match host.strip_suffix(":443").unwrap_or(host) {
+        "docker.io" | "index.docker.io" => "registry-1.docker.io",
+        other => other,
+    }
+}
+
 /// The servers that receive a registry entry's password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]

@@ -38,6 +38,24 @@ impl ImportedCredentials {
         fields
     }
 
+    /// Describes each imported registry entry that was not added, because `secrets` has another one.
+    pub fn describe_conflicts(&self, secrets: &ClusterSecrets) -> Vec<String> {
+        let differs = |(host, own): &(&String, &RegistryCredentials)| {
+            secrets.registries.get(*host) != Some(own)
+        };
+        let describe = |(host, _)| {
+            format!(
+                "the secrets already have other credentials or another scope for the registry \
+                 {host}, and keep them; the imported ones need scope: host"
+            )
+        };
+        self.registries
+            .iter()
+            .filter(differs)
+            .map(describe)
+            .collect()
+    }
+
     /// Stores the credentials of a proxy URL, and returns the URL without them. Returns that URL as
     /// `Err` if the credentials are invalid or differ from those stored earlier.
     pub(super) fn take_proxy_url_credentials(

@@ -418,6 +418,12 @@ fn proxy_and_registry_passwords_go_into_the_secrets_not_the_config() {
     // Credentials that the secrets already contain are not overwritten.
     let mut again = secrets.clone();
     assert!(credentials.add_missing_to_secrets(&mut again).is_empty() && again == secrets);
+    assert!(credentials.describe_conflicts(&again).is_empty());
+    again
+        .registries
+        .values_mut()
+        .for_each(|entry| entry.scope = None);
+    assert_eq!(credentials.describe_conflicts(&again).len(), 1);
 }
 
 #[test]
@@ -593,6 +599,18 @@ fn firewall_rule_with_an_exception_is_reported_and_opens_no_port() {
         &["9123", "198.51.100.0/24"],
         &["this rule is not imported"],
     );
+}
+
+#[test]
+fn firewall_rule_admits_exactly_its_sources() {
+    let import = |sources: &str| {
+        let rule =
+            format!("name: admin\nportSelector: {{ports: [9123], protocol: tcp}}\n{sources}");
+        control_plane_with(&document("NetworkRuleConfig", &rule))
+    };
+    assert_imports(&[&import("")], &[], &["9123"], &["only closes ports"]);
+    let restricted = import("ingress: [{subnet: 198.51.100.0/24}]");
+    assert_imports(&[&restricted], &["allowCluster: false"], &[], &[]);
 }
 
 #[test]

@@ -49,7 +49,13 @@ fn list_with_duplicates(object: &YamlNode) -> Option<&'static str> {
         .iter()
         .filter_map(|path| node_at(object, path))
     {
-        lists.push(("volumes", "name", entries_at(pod, "volumes")));
+        for (list, key) in [
+            ("volumes", "name"),
+            ("imagePullSecrets", "name"),
+            ("hostAliases", "ip"),
+        ] {
+            lists.push((list, key, entries_at(pod, list)));
+        }
         let containers = ["containers", "initContainers"].into_iter();
         for container in containers.flat_map(|list| entries_at(pod, list)) {
             for (list, key) in [

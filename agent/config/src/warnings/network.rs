@@ -24,8 +24,35 @@ pub(super) fn network_warnings(config: &MachineConfig) -> impl Iterator<Item = S
         dhcp_with_generated_mac(config),
         firewalled_metrics_ports(config),
         subnets_without_allow_cluster(config),
+        ineffective_restriction(config),
     ];
     all.into_iter().flatten()
+}
+
+/// Warns about a rule with `allowCluster: false` whose ports stay open to everyone.
+fn ineffective_restriction(config: &MachineConfig) -> Option<String> {
+    let (firewall, role) = (&config.network().firewall, config.role());
+    let has_default_node_ports = role.is_kubernetes_node()
+        && last_argument(config.api_server(), "service-node-port-range").is_none();
+    let mut rules = firewall
+        .ingress
+        .iter()
+        .filter(|rule| rule.allow_cluster == Some(false));
+    rules.find_map(|rule| {
+        let is_tcp = rule.protocol == Transport::Tcp;
+        let overlaps = |first, last| rule.ports.iter().any(|ports| *ports.start() <= last && first <= *ports.end());
+        let reasons = [
+            (!firewall.enabled, "the firewall is disabled"),
+            (is_tcp && overlaps(50_000, 50_000), "the machine API's port is always open"),
+            (is_tcp && role.is_control_plane() && overlaps(6443, 6443), "the API server's port is always open"),
+            (has_default_node_ports && overlaps(30_000, 32_767), "node ports are always open"),
+        ];
+        let (_, why) = reasons.into_iter().find(|(applies, _)| *applies)?;
+        Some(format!(
+            "machine.network.firewall.ingress: the rule {} does not restrict all its ports to its subnets, because {why}",
+            rule.name
+        ))
+    })
 }
 
 /// Warns about ingress rules that look narrower than they are.

@@ -187,6 +187,19 @@ fn ingress_rule_with_subnets_must_say_whether_the_cluster_is_allowed() {
     assert!(!warns("subnets: [203.0.113.7/32], allowCluster: true"));
     assert!(!warns("subnets: [203.0.113.7/32], allowCluster: false"));
     assert!(!warns("protocol: udp"));
+    for (port, enabled, expected) in [(9901, false, "is disabled"), (30080, true, "node ports")] {
+        let mut config = parse("subnets: [203.0.113.7/32], allowCluster: false")
+            .unwrap()
+            .config;
+        assert!(
+            !super::warnings(&config)
+                .concat()
+                .contains("does not restrict")
+        );
+        config.network.firewall.enabled = enabled;
+        config.network.firewall.ingress[0].ports = vec![port..=port];
+        assert!(super::warnings(&config).concat().contains(expected));
+    }
     let refused = parse("allowCluster: false").unwrap_err().to_string();
     assert!(refused.contains("admits all sources"), "{refused}");
 }

@@ -137,7 +137,7 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.volumes"],
         component: "systemd-repart, the kernel",
-        immediately: "only that volume is missing; the condition `volume-missing` names it, and nothing is written to a disk that contains data",
+        immediately: "only that volume is missing; the condition `volume-missing` names it, its path is blocked, and nothing is written to a disk that contains data",
         after_boot: SAME,
         when_removed: "the volume stays mounted until the next boot, as `status` reports, and keeps its data",
         tests: &[

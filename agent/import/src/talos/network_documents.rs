@@ -331,10 +331,15 @@ pub(super) fn import_firewall_rule(
     if has_exception {
         return;
     }
-    if !subnets.is_empty() {
-        entry["subnets"] = subnets.into();
-        entry["allowCluster"] = false.into();
+    // Without subnets, a rule admits no source in Talos, but all sources here.
+    if subnets.is_empty() {
+        let why = "a firewall rule without ingress sources only closes ports, so this rule is not imported";
+        let instead =
+            "keep the firewall enabled: it closes these ports to hosts outside the cluster";
+        return state.record_skipped(&item.origin, why, instead);
     }
+    entry["subnets"] = subnets.into();
+    entry["allowCluster"] = false.into();
     let to = field_path(&["machine", "network", "firewall", "ingress"]);
     state.draft.append_if_valid(to, entry, item.origin);
 }

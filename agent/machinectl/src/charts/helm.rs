@@ -109,11 +109,19 @@ fn pull(
     let mut update = helm("repo");
     update.args(["update", "--", &name]);
     command.arg("--").arg(format!("{name}/{chart}"));
-    for mut step in [update, command] {
-        step.env("HELM_REPOSITORY_CACHE", cache.path());
-        run(step, "", HELM_TIMEOUT, DOWNLOAD_HINT)?;
-    }
-    Ok(())
+    update.env("HELM_REPOSITORY_CACHE", cache.path());
+    command.env("HELM_REPOSITORY_CACHE", cache.path());
+    let updated = run(update, "", HELM_TIMEOUT, DOWNLOAD_HINT)?;
+    run(command, "", HELM_TIMEOUT, DOWNLOAD_HINT)
+        .map(drop)
+        .map_err(|mut error| {
+            // Helm 3 reports a failed update only on standard output.
+            if let Some((_, why)) = updated.expose().split_once("...Unable") {
+                let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
+                error.message += &format!(" Unable {}", without_url_credentials(&why));
+            }
+            error
+        })
 }
 
 /// Returns the name under which the user has added the repository with this URL.

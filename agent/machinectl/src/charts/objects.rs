@@ -82,7 +82,7 @@ pub(super) fn check_built_in_apis(content: &ChartContent, minor: u16) -> Result<
                 "the chart renders a {kind} in {api_version}, which Kubernetes 1.{minor} does not serve"
             );
             return Err(ValueError::new(message)
-                .with_hint("use a newer chart, or turn the object off in the values"));
+                .with_hint("helm template reports removed APIs as available: use a newer chart, or turn the object off in the values"));
         }
     }
     Ok(())

@@ -122,6 +122,9 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
         load_or_generate_secrets(args.place.secrets.as_deref(), &secrets_path)?;
     let imported = import_with_secrets(&sources, args, tool, &secrets, &existing)?;
     let added = imported.credentials.add_missing_to_secrets(&mut secrets);
+    for conflict in imported.credentials.describe_conflicts(&secrets) {
+        crate::tell!("warning: {conflict}");
+    }
     let text = text.map(|_| make::render_secrets_yaml(&secrets));
     let config_text = imported.config.clone();
     let documents = make::attach_secrets_for_role(config_text, &secrets, SystemTime::now())

@@ -23,6 +23,7 @@ use machine_node::ledger::{
 };
 use machine_node::storage::encryption::check_nics_for_tang;
 use machine_node::storage::layout::current_layout;
+use machine_node::storage::volumes::check_new_mount_points;
 use machined_proto::v1;
 use similar::TextDiff;
 use tonic::Status;
@@ -62,6 +63,8 @@ pub(super) async fn validate_and_store_config(
     check_disk_layout(current_layout(), &bundle.config).map_err(convert::config_conflict_status)?;
     check_nics_for_tang(&bundle.config).map_err(convert::config_conflict_status)?;
     if let Some(old) = old {
+        check_new_mount_points(old.config.data_volumes(), bundle.config.data_volumes())
+            .map_err(convert::config_conflict_status)?;
         let previous = ledger.previous_generations();
         let earlier = previous.iter().map(|previous| &previous.entry.bundle);
         check_recovery_key_change(old, &bundle, earlier, control.disk_key_failure().as_deref())

@@ -29,6 +29,8 @@ use crate::storage::{disks, encryption, fsync};
 pub(crate) mod encrypted;
 mod mount_point;
 
+pub use mount_point::check_new_mount_points;
+
 /// The systemd unit that mounts the volumes.
 const VOLUMES_UNIT: &str = "machined-volumes.service";
 
@@ -49,7 +51,9 @@ const DISK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Mounts all configured volumes, and records the volumes that could not be mounted.
 pub async fn mount_volumes() -> anyhow::Result<()> {
-    let volumes = parse_volumes(std::fs::read_to_string(VOLUMES_FILE))?;
+    let mut volumes = parse_volumes(std::fs::read_to_string(VOLUMES_FILE))?;
+    // A volume may be mounted inside another one.
+    volumes.sort_by_key(|volume| volume.mount_path.matches('/').count());
     if let Err(error) = mount_point::unblock_unconfigured(&volumes) {
         tracing::warn!("{error:#}");
     }
@@ -257,7 +261,7 @@ fn conditions_from_json(missing: &[u8], volumes: &[DataVolume]) -> Vec<Condition
 mod tests {
     use super::*;
 
-    fn volume(name: &str) -> DataVolume {
+    pub(super) fn volume(name: &str) -> DataVolume {
         DataVolume {
             name: name.to_owned(),
             disk: Default::default(),

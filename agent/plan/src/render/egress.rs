@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use data_encoding::BASE64;
-use machine_config::{ClusterSecrets, CredentialScope, IpNet, MachineConfig, RegistryTlsSettings};
+use machine_config::{
+    ClusterSecrets, CredentialScope, IpNet, MachineConfig, RegistryTlsSettings,
+    registry_server_name,
+};
 use machine_pki::Secret;
 use serde_json::{Map, Value, json};
 
@@ -216,20 +219,22 @@ pub(super) fn host_credentials_file(secrets: Option<&ClusterSecrets>) -> Option<
     let entries = secrets.into_iter().flat_map(|secrets| &secrets.registries);
     let tables = entries.filter_map(|(host, entry)| {
         let user = entry.user_with_scope(CredentialScope::Host)?;
-        let host = match host.as_str() {
-            "docker.io" | "index.docker.io" => "registry-1.docker.io",
-            other => other,
-        };
         let auth = toml::Table::from_iter([
             ("username".to_owned(), user.username.as_str().into()),
             ("password".to_owned(), user.password.expose().into()),
         ]);
-        Some((host, auth))
+        // containerd compares the host as it is written in a URL, which may name the default port.
+        let name = registry_server_name(host);
+        let has_port = name
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| !port.ends_with(']'));
+        let with_port = (!has_port).then(|| (format!("{name}:443"), auth.clone()));
+        Some(with_port.into_iter().chain([(name.to_owned(), auth)]))
     });
-    let tables: BTreeMap<_, _> = tables.collect();
+    let tables: BTreeMap<_, _> = tables.flatten().collect();
     let mut text = String::from("version = 4\n");
     for (host, auth) in &tables {
-        let host = Value::from(*host);
+        let host = Value::from(host.as_str());
         text.push_str(&format!(
             "\n[plugins.\"io.containerd.cri.v1.images\".registry.configs.{host}.auth]\n{auth}"
         ));
@@ -316,5 +321,32 @@ mod tests {
     #[test]
     fn proxy_password_is_percent_encoded() {
         assert_eq!(percent_encode("a@b:c/ü%"), "a%40b%3Ac%2F%C3%BC%25");
+    }
+
+    #[test]
+    fn host_password_is_rendered_only_for_containerd_under_each_spelling_of_its_server() {
+        let generated =
+            machine_config::generate::generate_secrets_yaml(std::time::SystemTime::now());
+        let entries = "registries:\n  docker.io: {username: a, password: b, scope: host}\n  \
+            'cache.example:5000': {username: a, password: 'x\"y', scope: host}\n";
+        let text = format!("{}\n{entries}", generated.unwrap().expose());
+        let secrets = machine_config::parse_secrets_file(text.as_bytes()).unwrap();
+        assert!(registry_auth_file(Some(&secrets)).is_none());
+        let file = host_credentials_file(Some(&secrets)).unwrap();
+        let parsed: toml::Table = file.content.expose().parse().unwrap();
+        let hosts = &parsed["plugins"]["io.containerd.cri.v1.images"]["registry"]["configs"];
+        assert_eq!(
+            hosts["cache.example:5000"]["auth"]["password"].as_str(),
+            Some("x\"y")
+        );
+        let names = Vec::from_iter(hosts.as_table().unwrap().keys());
+        assert_eq!(
+            names,
+            [
+                "cache.example:5000",
+                "registry-1.docker.io",
+                "registry-1.docker.io:443"
+            ]
+        );
     }
 }

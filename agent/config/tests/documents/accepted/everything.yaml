@@ -27,6 +27,7 @@ machine:
         - name: node-exporter
           ports: [9100, 9200-9210]
           subnets: [10.0.0.0/8, "fd00:2::/32"]
+          allowCluster: false
         - { name: syslog, protocol: udp, ports: ["514"] }
         - { name: same-ports-elsewhere, ports: [9100], subnets: [192.168.0.0/16] }
   nodeAddress:

@@ -9,7 +9,7 @@ use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRe
 
 use super::observed::{Survey, SurveyedMachine};
 use super::pacing::{ConfigChange, Pacing};
-use super::plan::{Action, Plan, RolloutTarget, Step};
+use super::plan::{Action, Phase, Plan, RolloutTarget, Step};
 use super::{ManagedCluster, architectures, compare, report};
 use crate::args::{
     ApplyClusterArgs, ExtensionFileArgs, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs,
@@ -108,7 +108,11 @@ impl Executor<'_> {
             Action::SendExtensions => self.send_extensions(&target?).await,
             Action::Wait => {
                 let generation = machine.configured().map_or(1, |found| found.generation);
-                let waited = self.wait_until_healthy(&target?, generation).await;
+                let mut tolerance = self.tolerance_for(name);
+                if step.phase == Phase::Configs && self.survey.has_working_pod_network() {
+                    tolerance.missing_pod_network = !self.cluster.expects_ready(name);
+                }
+                let waited = self.wait_tolerating(&target?, generation, tolerance).await;
                 waited.map_err(|failure| report::add_bypass_hint(failure, name, self.plan))
             }
             Action::Bootstrap => {
@@ -200,7 +204,15 @@ impl Executor<'_> {
         }
         // The new config may move the machine to the address in the file.
         let target = target_of(entry).unwrap_or(target);
-        self.wait_until_applied(&target, response.generation, is_new_change)
+        let mut tolerance = self.tolerance_for(&entry.name);
+        tolerance.observation = !is_new_change;
+        if machine
+            .configured()
+            .is_some_and(|found| found.is_node_ready)
+        {
+            tolerance.missing_pod_network = !self.cluster.expects_ready(&entry.name);
+        }
+        self.wait_tolerating(&target, response.generation, tolerance)
             .await
     }
 
@@ -223,26 +235,33 @@ impl Executor<'_> {
         target: &Target,
         generation: u64,
     ) -> Result<(), Failure> {
-        self.wait_until_applied(target, generation, true).await
+        self.wait_tolerating(target, generation, self.tolerance_for(target.label()))
+            .await
     }
 
-    async fn wait_until_applied(
+    /// The next survey finds a tolerated problem that remains, and a later step waits for its end.
+    fn tolerance_for(&self, name: &str) -> Tolerance {
+        let tolerance = if self.plan.is_adding_machines() {
+            Tolerance::BEFORE_ENROLMENT
+        } else {
+            self.cluster.tolerance_of(name)
+        };
+        Tolerance {
+            observation: false,
+            ..tolerance
+        }
+    }
+
+    async fn wait_tolerating(
         &self,
         target: &Target,
         generation: u64,
-        observes: bool,
+        tolerance: Tolerance,
     ) -> Result<(), Failure> {
         let (session, started) = (&self.cluster.session, Instant::now());
         let remaining = || self.args.timeout.saturating_sub(started.elapsed());
         let progress = &mut ProgressPrinter::new(target.label());
         let applied = WaitGoal::Applied(generation);
-        // The next survey finds a problem that remains, and a later step waits for its end.
-        let mut tolerance = if self.plan.is_adding_machines() {
-            Tolerance::BEFORE_ENROLMENT
-        } else {
-            self.cluster.tolerance_of(target.label())
-        };
-        tolerance.observation = !observes;
         // A machine still waits for a bootstrap until it has found the bootstrapped machine.
         while wait::until_goal_tolerating(
             session,

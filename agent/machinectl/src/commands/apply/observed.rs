@@ -100,6 +100,7 @@ pub(super) struct ConfiguredMachine {
     pub(super) is_healthy: bool,
     /// Whether the machine is healthy, or lacks only what another machine's pods may provide.
     pub(super) allows_enrolments: bool,
+    pub(super) is_node_ready: bool,
     /// The fields of the active config, as additions to an empty config. Empty on a healthy machine.
     pub(super) suspect_fields: Vec<FieldChange>,
     /// The parts of the active config that the machine could not apply.
@@ -164,6 +165,12 @@ pub(super) struct ConfigDifference {
 }
 
 impl Survey {
+    /// Whether any node is Ready. A node without a pod network then does not just wait for a new machine.
+    pub(super) fn has_working_pod_network(&self) -> bool {
+        let mut configured = self.machines.iter().filter_map(SurveyedMachine::configured);
+        configured.any(|found| found.is_node_ready)
+    }
+
     pub(super) fn chart_records(&self) -> impl Iterator<Item = &ChartRecord> {
         self.machines
             .iter()

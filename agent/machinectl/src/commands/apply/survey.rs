@@ -381,6 +381,7 @@ async fn observe(
             .is_some_and(|config| config["cluster"]["takeover"].is_object()),
         is_healthy,
         allows_enrolments,
+        is_node_ready: status.node_ready,
         not_applied,
         pending_reboot: status.next_boot.iter().map(scrub).collect(),
         reset_operation: status

@@ -128,6 +128,9 @@ fn write_files(
         secrets = stored;
     }
     let added = imported.credentials.add_missing_to_secrets(&mut secrets);
+    for conflict in imported.credentials.describe_conflicts(&secrets) {
+        crate::tell!("warning: {conflict}");
+    }
     generate::attach_secrets_for_role(imported.config.clone(), &secrets, SystemTime::now())
         .map_err(super::generate_error_to_failure)?;
     let secrets_text = generate::render_secrets_yaml(&secrets);

@@ -1,5 +1,6 @@
 //! Finds the disks that CSI drivers have attached for pods. A hypervisor's volume looks like any local disk.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
@@ -28,13 +29,22 @@ pub(super) fn find_csi_disks(disks: &[BlockDevice], mountinfo: &str) -> Vec<Stri
 /// hold other nodes' volumes even if this node has mounted nothing.
 pub(super) fn find_disks_to_keep(disks: &[BlockDevice], mountinfo: &str) -> Vec<String> {
     let mapped: Vec<_> = mountinfo.lines().filter_map(mapped_device).collect();
-    let kept = disks.iter().filter(|disk| {
-        let may_be_shared = || {
-            is_on_san(disk) || has_other_path(disk, disks) || has_part(disk, &is_in_shared_group)
-        };
+    let is_kept = |disk: &BlockDevice| {
+        let is_shared_pool =
+            has_part(disk, &is_pooled) && (is_on_san(disk) || has_part(disk, &is_in_shared_group));
         has_part(disk, &|part| is_csi_volume(part, &mapped))
-            || (has_part(disk, &is_pooled) && may_be_shared())
-    });
+            || is_shared_pool
+            || has_other_path(disk, disks)
+    };
+    // lsblk lists a logical volume only under the disks that hold its extents.
+    let kept_ids: BTreeSet<_> = disks
+        .iter()
+        .filter(|disk| is_kept(disk))
+        .flat_map(lvm_ids)
+        .collect();
+    let kept = disks
+        .iter()
+        .filter(|disk| is_kept(disk) || !lvm_ids(disk).is_disjoint(&kept_ids));
     kept.map(|disk| disk.path.clone()).collect()
 }
 
@@ -68,21 +78,37 @@ fn has_other_path(disk: &BlockDevice, all: &[BlockDevice]) -> bool {
 }
 
 /// Whether the device's volume group uses a cluster lock manager, or belongs to a host with a system
-/// ID. Machines have no system ID. The LVM tools are an optional extension, so this reads the device.
+/// ID. Machines have no system ID.
 fn is_in_shared_group(device: &BlockDevice) -> bool {
-    if device.fstype.as_deref() != Some("LVM2_member") {
-        return false;
-    }
+    lvm_metadata(device).lines().any(|line| {
+        matches!(
+            line.trim().split_once(" = "),
+            Some(("lock_type" | "system_id", value)) if value != "\"\"" && value != "\"none\""
+        )
+    })
+}
+
+/// Returns the IDs in the LVM metadata of the device and its parts. The disks of one group have the same IDs.
+fn lvm_ids(device: &BlockDevice) -> BTreeSet<String> {
+    let metadata = lvm_metadata(device);
+    let own = metadata
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("id = "));
+    own.map(str::to_owned)
+        .chain(device.children.iter().flat_map(lvm_ids))
+        .collect()
+}
+
+/// Reads the start of a physical volume, because the LVM tools are an optional extension.
+fn lvm_metadata(device: &BlockDevice) -> String {
     let mut start = Vec::new();
-    let read = std::fs::File::open(&device.path)
-        .and_then(|file| file.take(LVM_METADATA_BYTES).read_to_end(&mut start));
-    read.is_ok()
-        && String::from_utf8_lossy(&start).lines().any(|line| {
-            matches!(
-                line.trim().split_once(" = "),
-                Some(("lock_type" | "system_id", value)) if value != "\"\"" && value != "\"none\""
-            )
-        })
+    if device.fstype.as_deref() == Some("LVM2_member")
+        && let Err(error) = std::fs::File::open(&device.path)
+            .and_then(|file| file.take(LVM_METADATA_BYTES).read_to_end(&mut start))
+    {
+        tracing::warn!("cannot read the LVM metadata on {}: {error}", device.path);
+    }
+    String::from_utf8_lossy(&start).into_owned()
 }
 
 /// Whether kubelet stages or publishes CSI volumes at this path.
@@ -142,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_keeps_a_volume_group_with_two_paths_a_lock_manager_or_a_system_id() {
+    fn reset_keeps_disks_with_two_paths_and_whole_groups_with_a_lock_manager_or_a_system_id() {
         let folder = tempfile::tempdir().unwrap();
         let member = |name: &str, wwn: &str, setting: &str| {
             let path = folder.path().join(name);
@@ -154,12 +180,15 @@ mod tests {
             member("first-path", "0x1", ""),
             member("second-path", "0x1", ""),
             member("locked", "0x2", "lock_type = \"sanlock\""),
-            member("foreign", "0x3", "system_id = \"other-host\""),
-            member("local", "", "system_id = \"\""),
+            member("foreign", "0x3", "id = \"group\"\nsystem_id = \"other-host\""),
+            member("same-group", "0x4", "id = \"group\""),
+            {"kname": "a", "path": "/dev/raw-a", "type": "disk", "ro": false, "wwn": "0x5"},
+            {"kname": "b", "path": "/dev/raw-b", "type": "disk", "ro": false, "wwn": "0x5"},
+            member("local", "", "id = \"own\"\nsystem_id = \"\""),
             member("unlocked", "", "lock_type = \"none\""),
         ]);
         let disks: Vec<BlockDevice> = serde_json::from_value(disks).unwrap();
-        let kept: Vec<_> = disks[..4].iter().map(|disk| disk.path.clone()).collect();
+        let kept: Vec<_> = disks[..7].iter().map(|disk| disk.path.clone()).collect();
         assert_eq!(find_disks_to_keep(&disks, ""), kept);
     }
 

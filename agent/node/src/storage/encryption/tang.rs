@@ -37,18 +37,18 @@ pub(crate) const SERVER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 #[error("no Tang server is available: {}", .0.join("; "))]
 pub(crate) struct NoTangServer(Vec<String>);
 
-/// Asks each server once, and returns as soon as one advertises its pinned key.
+/// Asks each server once, and returns as soon as one has its pinned key.
 pub(super) async fn require_a_responding_server(
     servers: &[TangServer],
 ) -> Result<(), NoTangServer> {
     let mut attempts = FuturesUnordered::new();
     for server in servers {
-        attempts.push(async move { (server.address, exchange::advertised_keys(server).await) });
+        attempts.push(async move { (server.address, exchange::require_pinned_key(server).await) });
     }
     let mut reasons = Vec::new();
     while let Some((address, result)) = attempts.next().await {
         match result {
-            Ok(_) => return Ok(()),
+            Ok(()) => return Ok(()),
             Err(error) => reasons.push(format!("{address}: {error:#}")),
         }
     }

@@ -5,11 +5,13 @@
 //! can tell apart from missing data.
 
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use machine_config::DataVolume;
 use machine_plan::health::probe::Probe;
+use machine_plan::reconcile::config_change::ConfigConflict;
 use machine_plan::render::ETCD_DATA_DIR;
 use rustix::fs::CWD;
 use rustix::mount::{MountFlags, OpenTreeFlags, UnmountFlags, mount, open_tree, unmount};
@@ -20,6 +22,8 @@ use crate::storage::guard;
 /// The start of a placeholder's source in the mount table. The mount point follows, because
 /// propagation may copy a placeholder to other paths.
 const PLACEHOLDER_SOURCE: &str = "machined-volume-missing";
+
+const CONTAINERD_DIR: &str = "/var/lib/containerd";
 
 /// Unmounts a volume whose disk has disappeared, and blocks the path. Returns whether the volume has
 /// to be mounted. Fails if the volume would hide data on the system disk.
@@ -34,6 +38,11 @@ pub(super) fn block_unless_mounted(path: &Path) -> anyhow::Result<bool> {
                 format!("cannot unmount the volume on {source}, whose device has disappeared")
             })?,
             None if is_etcd => break block_etcd_directory(path)?,
+            None if is_used_by_os(path)? => bail!(
+                "mount point {} is in use on the system disk, so the volume would hide its files\nnext: \
+                 remove the volume from the config, or reset the machine",
+                path.display()
+            ),
             None => break block_data_directory(path)?,
         }
     }
@@ -45,6 +54,60 @@ pub(super) fn block_unless_mounted(path: &Path) -> anyhow::Result<bool> {
         path.display()
     );
     Ok(true)
+}
+
+/// Refuses a config that adds a volume at a path with files. The volume could not be mounted, and its
+/// guard would take the files away from their pods.
+pub fn check_new_mount_points(
+    old: &[DataVolume],
+    new: &[DataVolume],
+) -> Result<(), ConfigConflict> {
+    let paths = new.iter().map(|volume| &volume.mount_path);
+    let mut added = paths.filter(|path| {
+        *path != ETCD_DATA_DIR && old.iter().all(|known| known.mount_path != **path)
+    });
+    let device = |path: &Path| Some(std::fs::metadata(path).ok()?.dev());
+    let used = added.find(|path| {
+        let path = Path::new(path);
+        // A removed volume stays mounted, and may be added again.
+        device(path) == path.parent().and_then(device) && has_files(path).unwrap_or(false)
+    });
+    used.map_or(Ok(()), |path| {
+        Err(ConfigConflict {
+            field: "machine.volumes",
+            message: format!(
+                "adds a volume at {path}, which already has files that the volume would hide"
+            ),
+            hint: "choose another mountPath, move the files away, or reset the machine first"
+                .to_owned(),
+        })
+    })
+}
+
+/// Whether a guard would stop containerd, or hide another mount.
+fn is_used_by_os(path: &Path) -> anyhow::Result<bool> {
+    let table = read_mount_table()?;
+    let has_mounts = sources_and_paths(&table).any(|(_, at)| at != path && at.starts_with(path));
+    Ok(has_mounts || (path.starts_with(CONTAINERD_DIR) && has_files(path).unwrap_or(false)))
+}
+
+/// Whether the directory holds anything but empty directories, such as the mount points of other volumes.
+fn has_files(directory: &Path) -> std::io::Result<bool> {
+    let device = std::fs::metadata(directory)?.dev();
+    let mut pending = vec![directory.to_owned()];
+    while let Some(directory) = pending.pop() {
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            if !entry
+                .metadata()
+                .is_ok_and(|found| found.is_dir() && found.dev() == device)
+            {
+                return Ok(true);
+            }
+            pending.push(entry.path());
+        }
+    }
+    Ok(false)
 }
 
 /// Removes the guards of volumes that are no longer in the config.
@@ -103,22 +166,24 @@ fn mount_read_only_placeholder(path: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Whether the directory beneath the placeholder has entries. Reads a private copy of the parent's
+/// Whether the directory beneath the placeholder has files. Reads a private copy of the parent's
 /// mount, which lacks the placeholder, so that the path stays blocked.
 fn has_hidden_files(path: &Path) -> anyhow::Result<bool> {
     let read = || {
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let parent = open_tree(CWD, path.parent().unwrap_or(path), flags)?;
         let beneath = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd()));
-        let mut entries = std::fs::read_dir(beneath.join(path.file_name().unwrap_or_default()))?;
-        std::io::Result::Ok(entries.next().is_some())
+        has_files(&beneath.join(path.file_name().unwrap_or_default()))
     };
     read().with_context(|| format!("cannot read directory {}", path.display()))
 }
 
 fn read_mount_table() -> anyhow::Result<String> {
     let table = std::fs::read("/proc/self/mounts").context("cannot read the mount table")?;
-    Ok(String::from_utf8_lossy(&table).into_owned())
+    // Mount paths cannot have the other characters that the kernel escapes.
+    Ok(String::from_utf8_lossy(&table)
+        .replace("\\134", "\\")
+        .replace("\\043", "#"))
 }
 
 fn sources_and_paths(mounts: &str) -> impl Iterator<Item = (&str, &Path)> {
@@ -156,6 +221,22 @@ mod tests {
         assert_eq!(at("/var/mnt"), None);
     }
 
+    #[test]
+    fn new_volume_is_refused_if_its_path_has_more_than_empty_directories() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("place");
+        let volumes = [DataVolume {
+            mount_path: path.display().to_string(),
+            ..super::super::tests::volume("a")
+        }];
+        check_new_mount_points(&[], &volumes).unwrap();
+        std::fs::create_dir_all(path.join("inner")).unwrap();
+        check_new_mount_points(&[], &volumes).unwrap();
+        std::fs::File::create(path.join("inner/data")).unwrap();
+        assert!(check_new_mount_points(&[], &volumes).is_err());
+        check_new_mount_points(&volumes, &volumes).unwrap();
+    }
+
     /// Tests that need permission to mount.
     mod real {
         use super::*;
@@ -164,7 +245,8 @@ mod tests {
         fn path_with_files_on_the_system_disk_stays_blocked_until_its_volume_is_removed() {
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("place");
-            std::fs::create_dir_all(path.join("data")).unwrap();
+            std::fs::create_dir(&path).unwrap();
+            std::fs::File::create(path.join("data")).unwrap();
             let attempts =
                 [(); 2].map(|()| (block_unless_mounted(&path), guard::is_blocked(&path)));
             unblock_unconfigured(&[]).unwrap();
@@ -172,6 +254,18 @@ mod tests {
                 assert!(result.unwrap_err().to_string().contains("not empty") && was_blocked);
             }
             assert!(path.join("data").exists());
+        }
+
+        #[test]
+        fn guard_never_hides_another_mount() {
+            let folder = tempfile::tempdir().unwrap();
+            let inner = folder.path().join("in\\ner");
+            std::fs::create_dir(&inner).unwrap();
+            mount("/dev/null", &inner, c"tmpfs", MountFlags::empty(), None).unwrap();
+            let results = [folder.path(), &inner].map(block_unless_mounted);
+            let was_blocked = guard::is_blocked(&inner);
+            unmount(&inner, UnmountFlags::empty()).unwrap();
+            assert!(matches!(results, [Err(_), Ok(false)]) && !was_blocked);
         }
 
         #[test]

@@ -91,14 +91,19 @@ impl Planner<'_> {
             let found = step
                 .machine_in(survey)
                 .and_then(SurveyedMachine::configured);
+            let precedes_update = last_update.is_some_and(|last| index < last);
+            // The update may be what has broken this node's network.
+            let guards_update = precedes_update
+                && survey.has_working_pod_network()
+                && found.is_some_and(|found| !found.is_node_ready);
             if step.action == Action::Wait
                 && is_adding_machines
+                && !guards_update
                 && found.is_some_and(|found| found.allows_enrolments)
             {
                 step.phase = Phase::FinalWait;
                 continue;
             }
-            let precedes_update = last_update.is_some_and(|last| index < last);
             if step.action != Action::Wait
                 || precedes_update
                 || (has_changes && !is_for(step, &workers))

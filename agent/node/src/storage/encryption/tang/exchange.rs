@@ -119,6 +119,16 @@ pub(super) async fn advertised_keys(server: &TangServer) -> anyhow::Result<Vec<P
     Ok(exchange_keys)
 }
 
+/// Fails unless the server still has the pinned key. Unlike the plain advertisement, this also finds a
+/// key that a rotation has hidden, which still unlocks volumes.
+pub(super) async fn require_pinned_key(server: &TangServer) -> anyhow::Result<()> {
+    let path = format!("/adv/{}", server.thumbprint);
+    let response = request(server.address, Method::GET, &path, String::new()).await?;
+    parse_advertisement(&response)
+        .map(drop)
+        .context("the response is not a Tang advertisement")
+}
+
 /// Returns the JWS and the keys in its payload. The JWS is serialized again, so that `jose` verifies
 /// exactly the payload that was parsed here.
 fn parse_advertisement(text: &str) -> Option<(String, Vec<Value>)> {

@@ -241,8 +241,9 @@ fn maintenance_lock_is_held_until_the_pod_is_replaced() {
 
 #[test]
 fn outdated_etcd_pod_keeps_running_while_the_quorum_needs_it() {
-    let desired = lock::desired();
-    let mut observed = lock::healthy_state(&desired, 3);
+    let desired = desired();
+    let mut observed = control_plane_with(stuck(0));
+    observed.etcd = lock::healthy_state(&desired, 3).etcd;
     let pod = PendingStaticPod {
         is_outdated_container_running: true,
         ..stuck(120)

@@ -202,3 +202,16 @@ fn control_plane_that_waits_for_a_webhook_holds_back_no_enrolment() {
     world.configured("cp1").allows_enrolments = true;
     assert_eq!(actions(&world), [Action::Enrol, Action::Wait]);
 }
+
+#[test]
+fn new_machine_does_not_let_a_change_pass_a_node_that_has_lost_its_pod_network() {
+    let mut world = World::running("cp1 cp2 cp3");
+    world.add("w1");
+    world.change("cp2");
+    let broken = world.configured("cp1");
+    (broken.is_healthy, broken.allows_enrolments) = (false, true);
+    let first_action = |world: &World| world.plan().steps[0].action;
+    assert_eq!(first_action(&world), Action::UpdateConfig);
+    world.configured("cp2").is_node_ready = true;
+    assert_eq!(first_action(&world), Action::Wait);
+}

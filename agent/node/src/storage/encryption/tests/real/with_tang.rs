@@ -412,6 +412,8 @@ async fn check_before_a_reboot_needs_one_server_with_its_pinned_key() {
     servers[0].stop();
     check().await.unwrap();
     servers[1].rotate_keys();
+    check().await.unwrap();
+    std::fs::remove_file(servers[1].file(".ES512.jwk")).unwrap();
     let error = check().await.unwrap_err().to_string();
-    assert!(error.contains("does not advertise the key"), "{error}");
+    assert!(error.contains("does not have the key"), "{error}");
 }
