@@ -121,7 +121,9 @@ def kvm_failed_since_boot() -> bool:
 
 def host_cpu() -> str:
     model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    kvm = "KVM" if os.access("/dev/kvm", os.R_OK | os.W_OK) and not kvm_failed_since_boot() else "no KVM"
+    # Only failed test boots are stored, and many suites boot no VM, so the record cannot claim that KVM works.
+    may_have_kvm = os.access("/dev/kvm", os.R_OK | os.W_OK) and not kvm_failed_since_boot()
+    kvm = "unverified KVM" if may_have_kvm else "no KVM"
     return f"{len(os.sched_getaffinity(0))} x {model[1] if model else os.uname().machine}, {kvm}"
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -72,7 +73,7 @@ class Results(unittest.TestCase):
         this_boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         # The host may have no /dev/kvm, so the access check is replaced.
         script = "import os, results; os.access = lambda *_: True; print(results.host_cpu())"
-        for boot, expected in [(this_boot, "no KVM"), ("an-earlier-boot", "KVM")]:
+        for boot, expected in [(this_boot, "no KVM"), ("an-earlier-boot", "unverified KVM")]:
             failure.write_text(f"/dev/kvm runs no machines\nboot {boot}\nuser 0\n")
             self.assertRegex(self.shell(f"cd .ci && python3 -B -c '{script}'")[0], f", {expected}\n$")
 
@@ -160,3 +161,13 @@ class Results(unittest.TestCase):
         self.assertEqual(errors, "")
         for suite in self.column("suite"):
             self.assertIn(f"\n{suite} ", listing)
+
+
+class RecordTest(unittest.TestCase):
+    def test_each_suite_has_an_entry_or_the_manual_says_that_it_has_none(self):
+        suites = set(re.findall(r"^e2e-([\w-]+)", (ROOT / "Justfile").read_text(), re.MULTILINE))
+        entries = (ROOT / "qemu-tests/results.jsonl").read_text().splitlines()
+        recorded = {json.loads(line)["suite"] for line in entries}
+        sentence = re.search(r"These suites have no entry:([^.]*)", (ROOT / "docs/testing.md").read_text())
+        declared = set(re.findall(r"`([\w-]+)`", sentence[1] if sentence else ""))
+        self.assertEqual(suites - recorded - declared, set(), "run these suites with `just e2e SUITE`")

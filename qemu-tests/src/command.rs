@@ -94,6 +94,13 @@ pub fn machinectl(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<St
     succeeded("machinectl", args, run_machinectl(home, args, seconds)?)
 }
 
+/// Returns a command for the machinectl under test, with the test's own config directory.
+pub fn machinectl_command(home: &Path) -> anyhow::Result<Command> {
+    let mut command = Command::new(binary("MACHINECTL", "machinectl")?);
+    command.envs(environment(home)).stdin(Stdio::null());
+    Ok(command)
+}
+
 /// Runs machinectl when this value is dropped or the test process dies, so that an interrupted test
 /// leaves no machines behind.
 pub struct CleanupCommand(Child);

@@ -2,11 +2,15 @@
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::{Deadline, Image, LocalCluster, kubectl, machinectl_fails, put, run, run_quietly};
+use crate::{
+    Deadline, Image, LocalCluster, kubectl, machinectl_fails, put, run, run_quietly,
+    until_kubectl_prints,
+};
 
 const NAME: &str = "local";
 
@@ -57,6 +61,59 @@ impl<'a> ContainerCluster<'a> {
         put(Path::new(&self.file()), &text.replacen(old, new, 1))
     }
 
+    /// Repeats kubectl, with space-separated arguments, until it succeeds and prints `expected`.
+    pub fn until_prints(&self, args: &str, expected: &str) -> anyhow::Result<String> {
+        let args: Vec<_> = args.split(' ').collect();
+        until_kubectl_prints(&self.kubeconfig(), &args, expected, 600)
+    }
+
+    /// Applies Kubernetes objects. Errors are retried, because a webhook may still be starting.
+    pub fn apply_objects(&self, manifest: &str) -> anyhow::Result<()> {
+        let path = self.home.join("objects.yaml");
+        put(&path, manifest)?;
+        self.until_prints(
+            &format!("apply --server-side -f {}", path.display()),
+            "applied",
+        )
+        .map(drop)
+    }
+
+    /// Replaces the kubeconfig's credentials with new ones from a control plane.
+    pub fn renew_kubeconfig(&self, control_plane: &str) -> anyhow::Result<()> {
+        let (path, server) = (
+            self.kubeconfig(),
+            self.kubeconfig_field("/clusters/0/cluster/server")?,
+        );
+        let path = path.display().to_string();
+        self.machinectl(&[
+            "kubeconfig",
+            "-n",
+            control_plane,
+            "--server",
+            &server,
+            "--force",
+            "-o",
+            &path,
+        ])
+        .map(drop)
+    }
+
+    fn kubeconfig_field(&self, pointer: &str) -> anyhow::Result<String> {
+        let config: serde_json::Value =
+            serde_saphyr::from_str(&std::fs::read_to_string(self.kubeconfig())?)?;
+        let text = config.pointer(pointer).and_then(|value| value.as_str());
+        Ok(text
+            .with_context(|| format!("the kubeconfig has no {pointer}"))?
+            .to_owned())
+    }
+
+    /// Returns a command that runs `program` in the cluster's network, next to the machines.
+    pub fn in_network(&self, program: &str) -> anyhow::Result<Command> {
+        let mut command = Command::new("nsenter");
+        command.args(["--net", "--target", &self.pid_in("network/pid")?, program]);
+        Ok(command)
+    }
+
     /// Returns the PID in a file of the cluster's directory, such as `cp1.pid` or `network/pid`.
     pub fn pid_in(&self, file: &str) -> anyhow::Result<String> {
         let text = std::fs::read_to_string(self.folder().join(file));
@@ -104,12 +161,7 @@ impl<'a> ContainerCluster<'a> {
     pub fn api_client(
         &self,
     ) -> anyhow::Result<impl Fn(&str, &[&str]) -> anyhow::Result<String> + Sync + use<>> {
-        let config: serde_json::Value =
-            serde_saphyr::from_str(&std::fs::read_to_string(self.kubeconfig())?)?;
-        let field = |pointer| {
-            let text = config.pointer(pointer).and_then(|value| value.as_str());
-            text.with_context(|| format!("the kubeconfig has no {pointer}"))
-        };
+        let field = |pointer| self.kubeconfig_field(pointer);
         let mut options = ["-sS", "--fail", "--noproxy", "*", "-m", "20"]
             .map(String::from)
             .to_vec();
@@ -123,7 +175,7 @@ impl<'a> ContainerCluster<'a> {
             put(&path, &String::from_utf8(pem)?)?;
             options.extend([format!("--{option}"), path.display().to_string()]);
         }
-        let server = field("/clusters/0/cluster/server")?.to_owned();
+        let server = field("/clusters/0/cluster/server")?;
         Ok(move |path: &str, more: &[&str]| {
             let url = format!("{server}{path}");
             let mut args: Vec<_> = options.iter().map(String::as_str).collect();

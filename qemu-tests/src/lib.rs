@@ -17,6 +17,8 @@ mod lone;
 pub mod netns;
 mod pods;
 mod qmp;
+mod random;
+mod recipes;
 mod registry;
 mod releases;
 mod repository;
@@ -38,7 +40,7 @@ pub use bays::{DiskBays, NvmeDisk};
 pub use cloud::CloudHardware;
 pub use command::{
     CleanupCommand, CommandOutput, apply, binary, gen_config, gen_config_to_boot, gen_enrolment,
-    kubectl, machinectl, machinectl_fails, other_machinectl, run, run_quietly,
+    kubectl, machinectl, machinectl_command, machinectl_fails, other_machinectl, run, run_quietly,
 };
 pub use containers::ContainerCluster;
 pub use deadline::{Deadline, slowdown_factor, until};
@@ -50,6 +52,8 @@ pub use lone::{
     restore_unconfigured, reusable_control_plane, wait_until_settled,
 };
 pub use pods::{ensure_pod_resolves_names, pods_ready, until_kubectl_prints};
+pub use random::Random;
+pub use recipes::{chart_recipe, manual_example};
 pub use registry::{PushedImage, Registry, peer_script};
 pub use releases::{UPGRADE_TIMEOUT, boot_upgradable, built_file, release, upgrade};
 pub use repository::{Repository, SecretsFormat, private_lines};

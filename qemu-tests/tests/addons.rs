@@ -1,18 +1,10 @@
-//! Tests the manual's recipe with the real Cilium, in stages. This file runs Cilium on two nodes in different
-//! subnets, and `scenario` runs a database on three control planes. Each stage continues from a snapshot of an earlier stage.
+//! Tests the manual's recipe with the real Cilium, on two nodes in different subnets. Each stage continues from a
+//! snapshot of an earlier stage.
 
-#[path = "addons/database.rs"]
-mod database;
 #[path = "addons/manual.rs"]
 mod manual;
 #[path = "addons/network.rs"]
 mod network;
-#[path = "addons/rollout.rs"]
-mod rollout;
-#[path = "addons/scenario.rs"]
-mod scenario;
-#[path = "addons/writer.rs"]
-mod writer;
 
 use anyhow::ensure;
 use network::{

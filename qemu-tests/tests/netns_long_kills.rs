@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use qemu_tests::Deadline;
+use qemu_tests::Random;
 use qemu_tests::netns::Cluster;
 
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
@@ -89,17 +90,4 @@ fn check_same_members(cluster: &mut Cluster) -> anyhow::Result<()> {
         "{member_lists:?}"
     );
     Ok(())
-}
-
-/// A deterministic random number generator (splitmix64).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end
-    }
 }

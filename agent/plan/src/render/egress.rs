@@ -325,8 +325,7 @@ mod tests {
 
     #[test]
     fn host_password_is_rendered_only_for_containerd_under_each_spelling_of_its_server() {
-        let generated =
-            machine_config::generate::generate_secrets_yaml(std::time::SystemTime::now());
+        let generated = machine_config::generate::generate_secrets_yaml(std::time::UNIX_EPOCH);
         let entries = "registries:\n  docker.io: {username: a, password: b, scope: host}\n  \
             'cache.example:5000': {username: a, password: 'x\"y', scope: host}\n";
         let text = format!("{}\n{entries}", generated.unwrap().expose());

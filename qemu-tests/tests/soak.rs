@@ -1,0 +1,125 @@
+//! Runs random operations on three control planes and two workers, injects faults during the
+//! operations, and checks invariants throughout. `SOAK_SEED` selects the run, and `SOAK_MINUTES` is the
+//! time during which operations start.
+
+#[path = "soak/faults.rs"]
+mod faults;
+#[path = "soak/invariants.rs"]
+mod invariants;
+#[path = "soak/operations.rs"]
+mod operations;
+#[path = "soak/runner.rs"]
+mod runner;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use qemu_tests::{ContainerCluster, Random, TestDir, until};
+
+use crate::faults::Fault;
+use crate::invariants::Monitor;
+use crate::operations::{ClusterModel, Operation};
+
+const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
+const MACHINES: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
+
+fn number_from_env(name: &str) -> anyhow::Result<u64> {
+    let text =
+        std::env::var(name).with_context(|| format!("{name} is not set: run just e2e soak"))?;
+    text.parse()
+        .with_context(|| format!("{name} is not a number"))
+}
+
+fn create_cluster(test_dir: &TestDir) -> anyhow::Result<ContainerCluster<'_>> {
+    ContainerCluster::create(test_dir.path(), &["--control-planes=3", "--workers=2"])
+}
+
+#[test]
+fn random_operations_and_faults_break_no_invariant() -> anyhow::Result<()> {
+    let (seed, minutes) = (
+        number_from_env("SOAK_SEED")?,
+        number_from_env("SOAK_MINUTES")?,
+    );
+    let test_dir = TestDir::new(&format!("soak-{seed}"))?;
+    let cluster = create_cluster(&test_dir)?;
+    let (monitor, mut steps) = (Monitor::new(&cluster)?, String::new());
+    let result = monitor.watch(|| {
+        let (mut random, mut model) = (Random(seed), ClusterModel::default());
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(60 * minutes) {
+            let operation = Operation::draw(&mut random, &model);
+            let fault = Fault::draw(&mut random, operation.spared_machine());
+            let step = format!(
+                "soak: at {} s: {operation:?} with {fault:?}\n",
+                started.elapsed().as_secs()
+            );
+            eprint!("{step}");
+            steps += &step;
+            operation.run(&cluster, &monitor, &mut model, fault)?;
+            ensure_recovered(&cluster, &monitor)?;
+        }
+        Ok(())
+    });
+    eprint!("soak: seed {seed}\n{steps}");
+    if result.is_err() {
+        let archive = test_dir.path().join("support.tar.gz").display().to_string();
+        let saved = cluster.machinectl(&["support", "-f", &archive]);
+        eprintln!("soak: support archive: {:?}", saved.map(|_| archive));
+    }
+    result.with_context(|| format!("seed {seed} failed after these steps:\n{steps}"))?;
+    drop(cluster);
+    test_dir.done();
+    Ok(())
+}
+
+fn ensure_recovered(cluster: &ContainerCluster, monitor: &Monitor) -> anyhow::Result<()> {
+    until(420, "health to pass", || {
+        cluster.machinectl(&["health"]).map(|_| true)
+    })?;
+    cluster.machinectl(&["diff", "--exit-code", "-f", &cluster.file()])?;
+    monitor.check()
+}
+
+/// Bypasses one safeguard for each invariant.
+#[test]
+fn each_invariant_can_fail() -> anyhow::Result<()> {
+    let test_dir = TestDir::new("soak-invariants")?;
+    let cluster = create_cluster(&test_dir)?;
+    let monitor = Monitor::new(&cluster)?;
+    let run = |line: &str| {
+        cluster
+            .machinectl(&line.split(' ').collect::<Vec<_>>())
+            .map(drop)
+    };
+    let expect = |text: &str| {
+        until(180, text, || {
+            let error = monitor.check().err().context("no invariant has failed")?;
+            ensure!(error.to_string().contains(text), "{error}");
+            Ok(true)
+        })
+    };
+    let snapshot = test_dir.path().join("etcd.db").display().to_string();
+    monitor.watch(|| {
+        run(&format!("etcd snapshot {snapshot} -n cp1"))?;
+        run("reboot --force --wait -n w1,w2")?;
+        expect(invariants::BUDGET_BROKEN)?;
+        run("reboot --force --wait -n cp1,cp2")?;
+        expect(invariants::QUORUM_BROKEN)?;
+        run("cluster stop local cp2")?;
+        run("cluster stop local cp3")?;
+        run(&format!("etcd recover --force --from {snapshot} -n cp1"))?;
+        expect(invariants::WRITE_LOST)?;
+        run("reset --force --yes -n cp1")?;
+        run(&format!(
+            "apply-config -n cp1 -f {}",
+            operations::render_config(&cluster, "cp1")?
+        ))?;
+        until(120, "a second bootstrap", || {
+            run("bootstrap -n cp1").map(|()| true)
+        })?;
+        expect(invariants::SECOND_CLUSTER)
+    })?;
+    drop(cluster);
+    test_dir.done();
+    Ok(())
+}
