@@ -293,25 +293,25 @@ e2e-addons filter="": image qemu helm && (run-suite "addons" filter "--no-captur
 
 # PostgreSQL on three container machines, through a power cut, upgrades and a CA rotation | root, Go | 45 min
 [private]
-e2e-database filter="": binaries helm
+e2e-database $FILTER="": binaries helm
     @.ci/tool docker-registry >/dev/null
     @bash -c '. image/lib.sh; need_packages postgresql-client slirp4netns' database
     image/peer/cluster-addons.sh build cloudnative-pg metallb metrics-server
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES=1.36 \
         image/release.sh target/releases-database/0.0.1.release
     image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.36 image/build.sh); \
-        just run-suite database {{ quote(filter) }} --no-capture "$image" "$PWD/target/releases-database"
+        just run-suite database "${FILTER:-database}" --no-capture "$image" "$PWD/target/releases-database"
 
 # random operations and faults on five container machines, with invariants | root | MINUTES, and up to 20 min more
 [private]
 e2e-soak $SOAK_SEED="1" $SOAK_MINUTES="20": image
     @[[ $SOAK_SEED =~ ^[0-9]{1,18}$ && $SOAK_MINUTES =~ ^[1-9][0-9]{0,4}$ ]] || { echo "usage: just e2e soak SEED MINUTES, with two numbers" >&2; exit 2; }
     FAULTY=none MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/releases.sh target/releases-soak 0.0.1 0.0.2 0.0.3
-    just run-suite soak random_operations --no-capture {{ quote(current_image) }} "$PWD/target/releases-soak"
+    just run-suite soak soak --no-capture {{ quote(current_image) }} "$PWD/target/releases-soak"
 
 # bypasses one safeguard for each of the soak test's invariants, which must then fail | root | 8 min
 [private]
-e2e-soak-invariants: image (run-suite "soak" "each_invariant" "--no-capture")
+e2e-soak-invariants: image (run-suite "soak-invariants" "soak" "--no-capture")
 
 # a control plane on an encrypted mirror and a worker, from the previous release: rollout, rollback, and both clients | QEMU, the Git history | 1 h
 [private]

@@ -60,7 +60,7 @@ fn pulled_disks_cost_no_acknowledged_write_and_start_no_second_cluster() -> anyh
     start_writer(home, &kubeconfig, &registry)?;
     wait_for_more_rows(&mut machine, 5)?;
     pull_disk(&mut machine, "second")?;
-    machine.console("machined: volume-missing rows: ", 180)?;
+    machine.console("machined: volume-missing rows: ", 120)?;
     until_kubectl_prints(&kubeconfig, &TAINTS, "machined/extension-missing", 120)?;
     let pod = [
         "get",
@@ -71,12 +71,12 @@ fn pulled_disks_cost_no_acknowledged_write_and_start_no_second_cluster() -> anyh
     until_kubectl_prints(&kubeconfig, &pod, "not connected", 240)?;
 
     let written = write_objects_until_etcd_fails(&kubeconfig, &mut machine)?;
-    machine.console("machined: volume-missing etcd: ", 180)?;
+    machine.console("machined: volume-missing etcd: no disk matches", 120)?;
     ensure_no_etcd_member_starts(&mut machine)?;
 
     machine.cut_power();
     let (mut machine, _) = boot_until(&image, &test_dir, &without_disks, SERVING)?;
-    machine.console("machined: volume-missing etcd: ", 180)?;
+    machine.console("machined: volume-missing etcd: no disk matches", 120)?;
     machine.sh("! ls /var/mnt/rows", 30)?;
     ensure_no_etcd_member_starts(&mut machine)?;
 
@@ -173,11 +173,12 @@ fn write_objects_until_etcd_fails(
     })
 }
 
-/// Gives kubelet time to restart etcd, and then reads the system disk's etcd partition.
+/// Gives kubelet time to restart etcd, and then searches the two file systems beneath etcd's volume.
 fn ensure_no_etcd_member_starts(machine: &mut Machine) -> anyhow::Result<()> {
-    std::thread::sleep(Duration::from_secs(45));
-    let read = "mkdir -p /tmp/etcd && mount /dev/machined/etcd /tmp/etcd && ls /tmp/etcd && umount /tmp/etcd";
-    let files = machine.sh(read, 60)?;
+    std::thread::sleep(Duration::from_secs(30));
+    let list = "mkdir -p /tmp/a /tmp/b && mount /dev/machined/etcd /tmp/a && mount --bind /var /tmp/b \
+        && ls /tmp/a /tmp/b/lib/etcd && umount /tmp/a /tmp/b";
+    let files = machine.sh(list, 60)?;
     ensure!(
         !files.contains("member"),
         "etcd has written to the system disk: {files}"

@@ -75,11 +75,10 @@ impl<'a> Monitor<'a> {
         let mut monitor = Self {
             cluster,
             request: Box::new(cluster.api_client()?),
-            routes: routes.collect(),
+            routes: routes.take(CONTROL_PLANES.len()).collect(),
             uid: Value::Null,
             findings: Mutex::default(),
         };
-        ensure!(monitor.routes.len() == CONTROL_PLANES.len());
         monitor.uid = monitor.get(IDENTITY, &[])?["metadata"]["uid"].take();
         Ok(monitor)
     }

@@ -1,5 +1,5 @@
 //! Polls state for which there are no change notifications, and wakes the reconciler when it
-//! changes: free disk space, the mirror's disks, disk keys, addresses, DNS servers, pod routes,
+//! changes: free disk space, lost volumes, the mirror's disks, disk keys, addresses, DNS servers, pod routes,
 //! WireGuard peers and etcd's health.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use machine_node::etcd;
 use machine_node::network::interfaces;
 use machine_node::network::routes;
 use machine_node::storage::disks::health::disk_health_conditions;
-use machine_node::storage::{disk_space, encryption, mirror};
+use machine_node::storage::{disk_space, encryption, mirror, volumes};
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::PodRoute;
 use machine_plan::render::ETCD_ENV_FILE;
@@ -34,6 +34,7 @@ struct PolledState {
     full_file_systems: BTreeSet<String>,
     /// The conditions of the disks, the mirror and encrypted volumes, which other units find.
     disk_conditions: Vec<Condition>,
+    has_lost_volume: bool,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
     /// The routes to other nodes' pods. The kernel drops them when an interface loses its last
@@ -80,27 +81,20 @@ async fn read(before: &PolledState) -> PolledState {
         .cloned()
         .unwrap_or_default();
     let routes = routes.into_iter().collect();
-    if !ETCD_START_FILES.iter().any(|path| Path::new(path).exists()) {
-        return PolledState {
-            full_file_systems: full,
-            disk_conditions,
-            addresses,
-            nameservers,
-            routes,
-            etcd_healthy: false,
-        };
-    }
+    let runs_etcd = ETCD_START_FILES.iter().any(|path| Path::new(path).exists());
     // etcd listens on one of the two loopback addresses, depending on the node IP's address family.
     let mut etcd = false;
     for ip in [
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(Ipv6Addr::LOCALHOST),
     ] {
-        etcd = etcd || etcd::check_health(etcd::health_address(ip)).await == Probe::Seen(());
+        etcd = etcd
+            || (runs_etcd && etcd::check_health(etcd::health_address(ip)).await == Probe::Seen(()));
     }
     PolledState {
         full_file_systems: full,
         disk_conditions,
+        has_lost_volume: volumes::has_lost_volume(),
         addresses,
         nameservers,
         routes,

@@ -37,6 +37,8 @@ const VOLUMES_UNIT: &str = "machined-volumes.service";
 /// The etcd partition on the system disk.
 const SYSTEM_ETCD_DEVICE: &str = "/dev/machined/etcd";
 
+const ETCD_DEVICE_LINK: &str = "/run/machined-etcd-volume";
+
 /// A JSON file that maps the name of each missing volume to its error.
 const MISSING_VOLUMES_PATH: &str = "/run/machined-volumes.json";
 
@@ -131,7 +133,12 @@ async fn find_and_mount(
         }
     };
     let flags = mount_flags(&wanted.mount_path);
-    let result = mount(&partition, &wanted.mount_path, c"ext4", flags, None);
+    let source = if is_etcd {
+        link_etcd_device(&partition)?
+    } else {
+        &partition
+    };
+    let result = mount(source, &wanted.mount_path, c"ext4", flags, None);
     result.with_context(|| {
         format!(
             "cannot mount {} on {}",
@@ -155,6 +162,17 @@ async fn find_and_mount(
         }
     }
     Ok(())
+}
+
+/// Returns a link to the partition from outside `/dev`. etcd's path has a mount unit, which systemd ties
+/// to the device that the mount table names. When that device disappears, systemd unmounts everything
+/// at the path, including the placeholder.
+fn link_etcd_device(partition: &Path) -> anyhow::Result<&'static Path> {
+    let link = Path::new(ETCD_DEVICE_LINK);
+    durable::remove_without_sync(link).ok();
+    std::os::unix::fs::symlink(partition, link)
+        .with_context(|| format!("cannot create {ETCD_DEVICE_LINK}"))?;
+    Ok(link)
 }
 
 /// Returns the mount flags that the system disk's state and etcd partitions also use.
@@ -206,6 +224,12 @@ pub fn force_mount_unit_rerun_if_volume_lost(
     {
         observed.inputs = None;
     }
+}
+
+/// Whether the disk of a mounted volume has disappeared. Nothing notifies the agent of that.
+pub fn has_lost_volume() -> bool {
+    parse_volumes(std::fs::read_to_string(VOLUMES_FILE))
+        .is_ok_and(|volumes| is_any_volume_lost(&volumes))
 }
 
 fn is_any_volume_lost(volumes: &[DataVolume]) -> bool {

@@ -19,6 +19,8 @@ const CONFIG_PATH: &str = "/etc/containerd/config.toml";
 /// no restart.
 pub(crate) const REGISTRY_HOSTS_DIR: &str = "/etc/containerd/certs.d";
 
+const TRANSFER_PLUGIN: &str = "io.containerd.transfer.v1.local";
+
 /// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
 pub const MANAGED_HOSTS_TOML_HEADER: &str = "# Written by machined. Changes are overwritten.\n";
 
@@ -119,6 +121,10 @@ fn main_config(settings: &ContainerdSettings, bin_dirs: [&str; 2]) -> String {
         format!("\nembedded = {}", quote(EMBEDDED_CONTAINER_IMAGE_NAME))
     };
     let bin_dirs = bin_dirs.map(quote).join(", ");
+    // Otherwise a power cut soon after a pull leaves empty files in an image that counts as complete.
+    // The setting bypasses the transfer plugin, so a config for that plugin turns it off.
+    let plugins = settings.extra_config.get("plugins");
+    let sync_pulls = plugins.is_none_or(|plugins| plugins.get(TRANSFER_PLUGIN).is_none());
     let disable_apparmor = !settings.app_armor;
     format!(
         r#"version = 4
@@ -129,6 +135,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 
 [plugins."io.containerd.cri.v1.images"]
 snapshotter = "overlayfs"
+image_pull_with_sync_fs = {sync_pulls}
 
 [plugins."io.containerd.cri.v1.images".pinned_images]
 sandbox = {sandbox_image}{embedded_pin}
@@ -254,6 +261,15 @@ mod tests {
             let runtime = &parsed["plugins"]["io.containerd.cri.v1.runtime"];
             assert_eq!(runtime["disable_apparmor"].as_bool(), Some(disabled));
         }
+    }
+
+    #[test]
+    fn pulls_are_synced_unless_the_config_uses_the_transfer_plugin() {
+        let mut settings = ContainerdSettings::default();
+        assert!(main_config(&settings, CNI_DIRS).contains("image_pull_with_sync_fs = true"));
+        let plugins = json!({ TRANSFER_PLUGIN: { "max_concurrent_downloads": 9 } });
+        settings.extra_config.insert("plugins".to_owned(), plugins);
+        assert!(main_config(&settings, CNI_DIRS).contains("image_pull_with_sync_fs = false"));
     }
 
     #[test]
