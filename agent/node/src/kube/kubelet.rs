@@ -2,7 +2,7 @@
 //! FileStore, each certificate is one file with its key, and a symlink points to the newest.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +21,8 @@ pub const KUBELET_UNIT: &str = "kubelet.service";
 pub const KUBELET_PKI_DIR: &str = "/var/lib/kubelet/pki";
 pub(super) const CLIENT_CERT_LINK: &str = "kubelet-client-current.pem";
 pub(super) const SERVING_CERT_LINK: &str = "kubelet-server-current.pem";
+/// The serving certificate and key that kubelet creates if neither file exists.
+const SERVING_PAIR: [&str; 2] = ["kubelet.crt", "kubelet.key"];
 
 /// Tracks failed requests to a control plane for kubelet's client certificate. A failure counts
 /// only if the request started after the cluster's endpoint first responded.
@@ -134,6 +136,30 @@ pub fn remove_unusable_certificates(
             durable::remove_without_sync(&link).map_err(failed("remove"))?;
         }
     }
+    remove_incomplete_serving_pair(folder)
+}
+
+/// Removes the serving certificate and its key unless both are complete. kubelet exits if it finds
+/// only one of the files, or cannot parse one.
+fn remove_incomplete_serving_pair(folder: &Path) -> Result<(), NodeError> {
+    let paths = SERVING_PAIR.map(|name| folder.join(name));
+    let is_complete = |path: &PathBuf| match std::fs::read_to_string(path).map(Secret::new) {
+        Ok(text) => text.expose().contains("-----END "),
+        Err(e) => !matches!(
+            e.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::InvalidData
+        ),
+    };
+    if paths.iter().all(is_complete) {
+        return Ok(());
+    }
+    for path in paths.iter().filter(|path| path.exists()) {
+        durable::remove_without_sync(path).map_err(|source| NodeError::File {
+            operation: "remove",
+            path: path.display().to_string(),
+            source,
+        })?;
+    }
     Ok(())
 }
 
@@ -213,6 +239,31 @@ mod tests {
 
     use super::*;
     use crate::testing::cluster::cluster;
+
+    #[test]
+    fn serving_pair_that_a_power_cut_damaged_is_removed_and_a_complete_one_is_kept() {
+        let issued = cluster().client("w1", "none");
+        let (certificate, key) = (issued.certificate_pem.as_str(), issued.key.expose());
+        for (files, kept) in [
+            ([Some(certificate), Some(key)], 2),
+            ([Some(""), Some("")], 0),
+            ([Some(certificate), Some("")], 0),
+            ([Some(&certificate[..100]), Some(key)], 0),
+            ([Some(certificate), Some("\0\0\0\0")], 0),
+            ([Some(certificate), None], 0),
+            ([None, None], 0),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            for (name, text) in SERVING_PAIR.into_iter().zip(files) {
+                if let Some(text) = text {
+                    std::fs::write(folder.path().join(name), text).unwrap();
+                }
+            }
+            remove_unusable_certificates(folder.path(), "w1", SystemTime::now()).unwrap();
+            let left = std::fs::read_dir(folder.path()).unwrap().count();
+            assert_eq!(left, kept, "{:?}", files.map(|text| text.map(str::len)));
+        }
+    }
 
     #[test]
     fn valid_kubelet_certificate_is_kept_and_an_unusable_one_is_replaced() {
