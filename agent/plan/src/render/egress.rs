@@ -325,7 +325,8 @@ mod tests {
 
     #[test]
     fn host_password_is_rendered_only_for_containerd_under_each_spelling_of_its_server() {
-        let generated = machine_config::generate::generate_secrets_yaml(std::time::UNIX_EPOCH);
+        let now = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_800_000_000);
+        let generated = machine_config::generate::generate_secrets_yaml(now);
         let entries = "registries:\n  docker.io: {username: a, password: b, scope: host}\n  \
             'cache.example:5000': {username: a, password: 'x\"y', scope: host}\n";
         let text = format!("{}\n{entries}", generated.unwrap().expose());
