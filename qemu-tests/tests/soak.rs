@@ -101,10 +101,13 @@ fn each_invariant_can_fail() -> anyhow::Result<()> {
     let snapshot = test_dir.path().join("etcd.db").display().to_string();
     monitor.watch(|| {
         run(&format!("etcd snapshot {snapshot} -n cp1"))?;
-        run("reboot --force --wait -n w1,w2")?;
+        run("reboot --force -n w1,w2")?;
         expect(invariants::BUDGET_BROKEN)?;
-        run("reboot --force --wait -n cp1,cp2")?;
+        run("reboot --force -n cp1,cp2")?;
         expect(invariants::QUORUM_BROKEN)?;
+        until(180, "cp1 to return", || {
+            run("status --wait -n cp1").map(|()| true)
+        })?;
         run("cluster stop local cp2")?;
         run("cluster stop local cp3")?;
         run(&format!("etcd recover --force --from {snapshot} -n cp1"))?;
