@@ -113,10 +113,7 @@ fn each_invariant_can_fail() -> anyhow::Result<()> {
         run(&format!("etcd recover --force --from {snapshot} -n cp1"))?;
         expect(invariants::WRITE_LOST)?;
         run("reset --force --yes -n cp1")?;
-        run(&format!(
-            "apply-config -n cp1 -f {}",
-            operations::render_config(&cluster, "cp1")?
-        ))?;
+        run(&operations::enrol_command(&cluster, "cp1")?)?;
         until(120, "a second bootstrap", || {
             run("bootstrap -n cp1").map(|()| true)
         })?;

@@ -201,10 +201,7 @@ fn restore(runner: &Runner, backup: &str) -> anyhow::Result<()> {
         runner.run(&format!("reset --force --yes -n {machine}"))?;
     }
     runner.monitor.restore_acknowledged(acknowledged);
-    runner.run(&format!(
-        "apply-config -n cp1 -f {}",
-        render_config(runner.cluster, "cp1")?
-    ))?;
+    runner.run(&enrol_command(runner.cluster, "cp1")?)?;
     until(120, "cp1 to accept the recovery", || {
         runner
             .run(&format!("etcd recover --dry-run --from {backup} -n cp1"))
@@ -218,17 +215,15 @@ fn restore(runner: &Runner, backup: &str) -> anyhow::Result<()> {
     runner.run(&format!("{APPLY} --replace cp2 --replace cp3"))
 }
 
-/// Writes a machine's config with its secrets, and returns the file's path.
-pub(crate) fn render_config(cluster: &ContainerCluster, machine: &str) -> anyhow::Result<String> {
+/// Writes a machine's config to a file, and returns the command that enrols the machine without a bootstrap.
+pub(crate) fn enrol_command(cluster: &ContainerCluster, machine: &str) -> anyhow::Result<String> {
     let mut command = qemu_tests::machinectl_command(cluster.home)?;
-    command.args([
-        "render",
-        &cluster.file(),
-        "--show-secrets",
-        "--machine-config",
-        machine,
-    ]);
-    let path = cluster.home.join(format!("{machine}.yaml"));
-    put(&path, &String::from_utf8(command.output()?.stdout)?)?;
-    Ok(path.display().to_string())
+    command.args(["render", &cluster.file(), "--machine-config", machine]);
+    let config = cluster.home.join(format!("{machine}.yaml"));
+    put(&config, &String::from_utf8(command.output()?.stdout)?)?;
+    Ok(format!(
+        "apply-config -n {machine} -f {} --secrets {}",
+        config.display(),
+        cluster.folder().join("secrets.yaml").display()
+    ))
 }
