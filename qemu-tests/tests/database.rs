@@ -196,10 +196,10 @@ fn rotate(cluster: &ContainerCluster) -> anyhow::Result<()> {
         cluster.home.join("contexts.yaml"),
         old_contexts.join("contexts.yaml"),
     )?;
-    qemu_tests::machinectl(&old_contexts, &["version"], 60)?;
+    qemu_tests::machinectl(&old_contexts, &["status"], 60)?;
     cluster.machinectl(&["rotate", "start", &folder, "--now", "--wait"])?;
 
-    qemu_tests::machinectl_fails(&old_contexts, &["version"], 60)?;
+    qemu_tests::machinectl_fails(&old_contexts, &["status"], 60)?;
     let refusal = cluster.kube(&["get", "--raw", "/api", "--insecure-skip-tls-verify"]);
     let refusal = format!("{refusal:?}");
     ensure!(
@@ -207,6 +207,11 @@ fn rotate(cluster: &ContainerCluster) -> anyhow::Result<()> {
         "the old kubeconfig is not refused: {refusal}"
     );
     cluster.renew_kubeconfig("cp1")?;
+    // The manual asks for this restart, because metrics-server verifies kubelet's serving certificates.
+    cluster.until_prints(
+        "rollout restart -n kube-system deployment/metrics-server",
+        "restarted",
+    )?;
     cluster.kube(&["create", "service", "loadbalancer", "new", "--tcp=80"])?;
     cluster.until_prints("get service new", "198.51.100.24")?;
     expect_node_metrics(cluster)
