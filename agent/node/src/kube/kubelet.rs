@@ -256,7 +256,8 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             for (name, text) in SERVING_PAIR.into_iter().zip(files) {
                 if let Some(text) = text {
-                    std::fs::write(folder.path().join(name), text).unwrap();
+                    let path = folder.path().join(name);
+                    durable::write_atomically(&path, text.as_bytes(), 0o600).unwrap();
                 }
             }
             remove_unusable_certificates(folder.path(), "w1", SystemTime::now()).unwrap();

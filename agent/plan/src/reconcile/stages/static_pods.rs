@@ -13,6 +13,7 @@ use std::time::Duration;
 use machine_config::ComponentKind;
 
 use super::context::StageContext;
+use super::kubelet_handover::POD_STOP_TIMEOUT;
 use super::{kubelet, maintenance_lock, pods};
 use crate::etcd::membership::reason_not_to_restart_member;
 use crate::health::probe::Probe;
@@ -20,10 +21,6 @@ use crate::reconcile::action::Action;
 use crate::reconcile::desired::DesiredUnit;
 use crate::reconcile::observed::PendingStaticPod;
 use crate::reconcile::verdict::Verdict;
-
-/// How long kubelet may take to stop an outdated pod. kubelet needs up to 20 s to notice a change,
-/// and kills the container after a grace period of 30 s. Neither time depends on the CPU's speed.
-pub(super) const POD_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long kubelet may take to create a pod's sandbox. The container's image is pulled afterwards.
 pub const POD_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
