@@ -16,7 +16,7 @@ const LAST_RELEASE: u64 = 3;
 const BAD_SETTING: &str = "    apiServer:\n      extraArgs: {tls-min-version: TLS1.3}\n";
 const API_SERVER: &str = "    apiServer:\n";
 
-/// What the earlier operations have changed.
+/// The cluster's expected state after the operations so far.
 #[derive(Default)]
 pub(crate) struct ClusterModel {
     release: u64,

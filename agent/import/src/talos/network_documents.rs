@@ -331,7 +331,7 @@ pub(super) fn import_firewall_rule(
     if has_exception {
         return;
     }
-    // Without subnets, a rule admits no source in Talos, but all sources here.
+    // A rule without subnets allows no source address in Talos, but every address in machined.
     if subnets.is_empty() {
         let why = "a firewall rule without ingress sources only closes ports, so this rule is not imported";
         let instead =

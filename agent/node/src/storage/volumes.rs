@@ -59,7 +59,8 @@ pub async fn mount_volumes() -> anyhow::Result<()> {
     if let Err(error) = mount_point::unblock_unconfigured(&volumes) {
         tracing::warn!("{error:#}");
     }
-    // One volume's wait for its disk must not leave the others' mount points open. Errors recur below.
+    // Block all unmounted paths first, so that none is writable while a volume waits for its disk.
+    // Errors are ignored here, because each volume's own setup below blocks its path again.
     for wanted in &volumes {
         let _ = mount_point::block_unless_mounted(Path::new(&wanted.mount_path));
     }

@@ -120,9 +120,9 @@ fn backend_servers(
 /// clients, because it loads the RBAC rules last. Servers that return 403 are therefore used only
 /// if no server reports ready.
 ///
-/// Without any server, clients get a TLS alert from a listener that has no certificate. Kubernetes'
-/// clients would retry a closed connection ten times, and kubelet makes several requests before it
-/// starts a static pod.
+/// If all API servers are down, HAProxy fails the TLS handshake instead of closing the connection.
+/// client-go would retry a closed connection ten times for each request, which delays kubelet's
+/// start of the static pods.
 fn config_text(servers: &[String], last_resort: &str) -> String {
     let mut text = format!(
         "global

@@ -107,7 +107,8 @@ pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> R
 /// Ignores the health of Kubernetes on machines that are rotating the machine API's CA. That
 /// rotation restarts nothing, and must also work in a damaged cluster.
 ///
-/// In the other passes of a rotation, only the first machine is observed after its restarts.
+/// In the other passes of a rotation, the rollout waits only on the first machine to confirm that
+/// the restarted components stay up.
 fn without_irrelevant_health<'a>(
     rollout: &Rollout,
     observed: &'a RolloutObservation,

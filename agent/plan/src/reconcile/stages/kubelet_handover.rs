@@ -12,8 +12,8 @@ use crate::reconcile::stage::Stage;
 use crate::reconcile::verdict::Verdict;
 use crate::render::STATIC_POD_DIR;
 
-/// How long kubelet may take to stop an outdated pod. kubelet needs up to 20 s to notice a change,
-/// and kills the container after a grace period of 30 s. Neither time depends on the CPU's speed.
+/// The timeout for kubelet to stop an outdated pod. kubelet reads the manifests every 20 s, and
+/// kills the container after a grace period of 30 s. Neither time depends on the CPU's speed.
 pub(super) const POD_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time that a restarted kubelet gets to read the manifests. If kubelet needs longer, the

@@ -80,7 +80,7 @@ pub(super) struct SimulatedMachine {
     kubelet_with_os: Option<u16>,
     /// Whether the machine's agent is too old to upgrade the kubelet together with the OS.
     pub ignores_kubelet_with_os: bool,
-    /// How long the machine observes its components after a pass of the Kubernetes keys.
+    /// The time that the machine waits for crashes after it restarts components with new keys.
     pub observation_seconds: u64,
 }
 
