@@ -129,8 +129,9 @@ impl Server {
             args.extend(["-device", "virtio-gpu-pci"].map(str::to_owned));
         }
         if let Some(data) = &self.data {
-            let drive = format!("if=none,id=data,file={}", data.display());
-            let disk = ["-drive", &drive, "-device", "nvme,drive=data,serial=data"];
+            // The drive ID `data` belongs to the machine's virtio data disk.
+            let drive = format!("if=none,id=nvme,file={}", data.display());
+            let disk = ["-drive", &drive, "-device", "nvme,drive=nvme,serial=data"];
             args.extend(disk.map(str::to_owned));
         }
         args
