@@ -93,7 +93,7 @@ impl ApiServerConnector {
             self.tls.connect(self.name.clone(), tcp).await
         };
         let stream = match tokio::time::timeout(CONNECT_TIMEOUT, stream).await {
-            Ok(stream) => stream.map_err(KubeError::Connect)?,
+            Ok(stream) => stream.map_err(connect_error)?,
             Err(_) => {
                 let why = format!(
                     "the connection to the API server timed out after {} s",
@@ -119,6 +119,16 @@ impl ApiServerConnector {
     pub async fn connection_closed(&self) {
         self.closed.notified().await;
     }
+}
+
+/// The node's load balancer sends the TLS alert `unrecognized_name` while it has no backend.
+fn connect_error(error: io::Error) -> KubeError {
+    let no_backend = rustls::Error::AlertReceived(rustls::AlertDescription::UnrecognisedName);
+    if error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&no_backend) {
+        let reason = "the load balancer reaches no API server";
+        return KubeError::Connect(io::Error::other(reason));
+    }
+    KubeError::Connect(error)
 }
 
 /// Builds a TLS 1.3 client config that trusts only the CA certificates in `ca_pem`.
@@ -188,4 +198,31 @@ pub enum TlsConfigError {
     MalformedKey { error: pem::Error },
     #[error("cannot use the client certificate with its key: {error}")]
     UnusableKeyPair { error: rustls::Error },
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn load_balancer_without_a_backend_is_named_in_the_error() {
+        const UNRECOGNIZED_NAME_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let connector = ApiServerConnector::new("127.0.0.1", port, "", None).unwrap();
+        let server = async {
+            let (mut client, _) = listener.accept().await.unwrap();
+            client.read_u8().await.unwrap();
+            client.write_all(&UNRECOGNIZED_NAME_ALERT).await.unwrap();
+            client
+        };
+        let (result, _client) = tokio::join!(connector.open_connection(), server);
+        let error = result.unwrap_err().to_string();
+        assert!(
+            error.contains("the load balancer reaches no API server"),
+            "{error}"
+        );
+    }
 }
