@@ -28,6 +28,9 @@ pub fn run_helper(arguments: &[String]) -> ExitCode {
     let result = match arguments.first().map(String::as_str) {
         Some(launcher::ROLE) => launcher::run().map(|()| ExitCode::SUCCESS),
         Some(network::ROLE) => network::run().map(|()| ExitCode::SUCCESS),
+        Some(launcher::START_ROLE) => {
+            launcher::start_from_stdin(&arguments[1..]).map(|()| ExitCode::SUCCESS)
+        }
         Some(init::ROLE) => init::run(&arguments[1..]),
         _ => Err(anyhow::anyhow!("unknown helper process {arguments:?}")),
     };

@@ -34,7 +34,7 @@ pub struct MachineSpec {
     /// The host's user and group ID of the machine's root.
     pub first_host_id: u32,
     pub mac_address: String,
-    /// The machine's address, in the subnet of [`GATEWAY`].
+    /// The machine's address, in a /24 whose first address is the gateway, such as [`GATEWAY`].
     pub address: Ipv4Addr,
     /// Whether the network has an uplink, and therefore a DNS server.
     pub has_uplink: bool,

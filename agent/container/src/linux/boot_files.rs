@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::network::UPLINK_DNS_SERVER;
-use crate::{GATEWAY, MachineSpec};
+use crate::MachineSpec;
 
 /// The directory from which systemd takes its credentials.
 pub const CREDENTIALS_DIR: &str = "run/host/credentials";
@@ -112,8 +112,9 @@ fn credential_file(word: &str) -> Option<BootFile> {
 
 /// The unit's name sorts after the names of the agent's units, so a config can replace the unit.
 fn network_unit(machine: &MachineSpec) -> String {
+    let [a, b, c, _] = machine.address.octets();
     let mut unit = format!(
-        "[Match]\nName=eth0\n[Network]\nAddress={}/24\nGateway={GATEWAY}\n\
+        "[Match]\nName=eth0\n[Network]\nAddress={}/24\nGateway={a}.{b}.{c}.1\n\
          KeepConfiguration=static\nIPv6AcceptRA=no\n",
         machine.address
     );

@@ -29,6 +29,8 @@ use crate::spec::IDS_PER_MACHINE;
 use crate::{ENROLMENT_FILE, MachineSpec};
 
 pub const ROLE: &str = "launcher";
+/// The helper with which the end-to-end tests start a launcher in a network of their own.
+pub const START_ROLE: &str = "start";
 
 // The files in a machine's directory, which is the launcher's working directory.
 const LOCK_FILE: &str = "lock";
@@ -50,6 +52,16 @@ const CRASH_DELAY: Duration = Duration::from_secs(10);
 /// Powers on a machine, and returns when its systemd is starting. The console is appended to `log`.
 pub async fn start_machine(spec: &MachineSpec, log: &Path) -> anyhow::Result<()> {
     helper::spawn(ROLE, spec, &spec.pid_file, log).await
+}
+
+/// Powers on the machine that standard input describes. The only argument is the console log.
+pub fn start_from_stdin(arguments: &[String]) -> anyhow::Result<()> {
+    let [log] = arguments else {
+        bail!("expected the path of the console log, not {arguments:?}");
+    };
+    let spec = serde_json::from_reader(std::io::stdin());
+    let spec = spec.context("cannot read the machine's description")?;
+    helper::runtime()?.block_on(start_machine(&spec, Path::new(log)))
 }
 
 /// Removes what a killed launcher has left, and waits until the kernel has released the volumes.
