@@ -23,6 +23,9 @@ use crate::operations::{ClusterModel, Operation};
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const MACHINES: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
+const SHORT_SEED: u64 = 317;
+const SHORT_OPERATIONS: usize = 2;
+
 fn number_from_env(name: &str) -> anyhow::Result<u64> {
     let text =
         std::env::var(name).with_context(|| format!("{name} is not set: run just e2e soak"))?;
@@ -40,14 +43,32 @@ fn random_operations_and_faults_break_no_invariant() -> anyhow::Result<()> {
         number_from_env("SOAK_SEED")?,
         number_from_env("SOAK_MINUTES")?,
     );
+    soak(seed, |_, elapsed| {
+        elapsed < Duration::from_secs(60 * minutes)
+    })
+}
+
+/// The default suite's run. Its length is a number of operations, so that every host runs the same ones.
+#[test]
+fn short_soak_with_a_rollout_breaks_no_invariant() -> anyhow::Result<()> {
+    let first = Operation::draw(&mut Random(SHORT_SEED), &mut ClusterModel::default());
+    ensure!(
+        matches!(first, Operation::Upgrade),
+        "choose a seed that starts with a rollout"
+    );
+    soak(SHORT_SEED, |operations, _| operations < SHORT_OPERATIONS)
+}
+
+/// Starts operations while `continues` accepts their number so far and the elapsed time.
+fn soak(seed: u64, continues: impl Fn(usize, Duration) -> bool) -> anyhow::Result<()> {
     let test_dir = TestDir::new(&format!("soak-{seed}"))?;
     let cluster = create_cluster(&test_dir)?;
     let (monitor, mut steps) = (Monitor::new(&cluster)?, String::new());
     let result = monitor.watch(|| {
         let (mut random, mut model) = (Random(seed), ClusterModel::default());
         let started = Instant::now();
-        while started.elapsed() < Duration::from_secs(60 * minutes) {
-            let operation = Operation::draw(&mut random, &model);
+        while continues(steps.lines().count(), started.elapsed()) {
+            let operation = Operation::draw(&mut random, &mut model);
             let fault = Fault::draw(&mut random, operation.spared_machine());
             let step = format!(
                 "soak: at {} s: {operation:?} with {fault:?}\n",
@@ -77,6 +98,7 @@ fn ensure_recovered(cluster: &ContainerCluster, monitor: &Monitor) -> anyhow::Re
         cluster.machinectl(&["health"]).map(|_| true)
     })?;
     cluster.machinectl(&["diff", "--exit-code", "-f", &cluster.file()])?;
+    monitor.wait_for_workload()?;
     monitor.check()
 }
 

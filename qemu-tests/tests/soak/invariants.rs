@@ -20,6 +20,8 @@ pub(crate) const SECOND_CLUSTER: &str = "a control plane serves a second cluster
 const GRACE_AFTER_FAULT: Duration = Duration::from_secs(60);
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const WORKLOAD_PODS: &str = "/api/v1/namespaces/default/pods?labelSelector=app=web\
+    &fieldSelector=status.phase!=Failed,status.phase!=Succeeded";
 const IDENTITY: &str = "/api/v1/namespaces/kube-system";
 
 const WORKLOAD: &str = "
@@ -224,15 +226,32 @@ impl<'a> Monitor<'a> {
         CONTROL_PLANES.into_iter().filter(listens).count()
     }
 
-    /// Whether a protected pod is ready and not being deleted. `None` if the API does not respond.
+    /// Whether a protected pod is available. `None` if the API does not respond.
     fn is_budget_met(&self) -> Option<bool> {
-        let pods = self
-            .get("/api/v1/namespaces/default/pods?labelSelector=app=web", &[])
-            .ok()?;
+        Some(self.pod_availability().ok()?.contains(&true))
+    }
+
+    /// Waits until both pods of the workload are available, and no other pod of the workload is left.
+    pub(crate) fn wait_for_workload(&self) -> anyhow::Result<()> {
+        until(300, "the workload to recover", || {
+            let pods = self.pod_availability()?;
+            ensure!(pods == [true, true], "the pods' availability is {pods:?}");
+            Ok(true)
+        })
+    }
+
+    /// Returns for each unfinished pod of the workload whether the pod is ready and not being deleted.
+    fn pod_availability(&self) -> anyhow::Result<Vec<bool>> {
+        let pods = self.get(WORKLOAD_PODS, &[])?;
         let is_available = |pod: &Value| {
             pod["metadata"]["deletionTimestamp"].is_null()
                 && pod["status"]["containerStatuses"][0]["ready"] == true
         };
-        Some(pods["items"].as_array()?.iter().any(is_available))
+        Ok(pods["items"]
+            .as_array()
+            .context("no items")?
+            .iter()
+            .map(is_available)
+            .collect())
     }
 }

@@ -1,5 +1,7 @@
 //! The operations that the soak test draws, as an operator would carry them out.
 
+use std::mem::{Discriminant, discriminant};
+
 use qemu_tests::{ContainerCluster, Random, put, release, until};
 
 use crate::faults::Fault;
@@ -25,6 +27,8 @@ pub(crate) struct ClusterModel {
     can_roll_back: bool,
     /// The line of the cluster file that the last config change added.
     setting: String,
+    /// The kinds of operation that have run since every possible kind had last run.
+    drawn: Vec<Discriminant<Operation>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +48,8 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    pub(crate) fn draw(random: &mut Random, model: &ClusterModel) -> Self {
+    /// Repeats a kind of operation only after all others, because a run has time for only a few.
+    pub(crate) fn draw(random: &mut Random, model: &mut ClusterModel) -> Self {
         let (machine, value) = (*random.pick(&MACHINES), random.below(50));
         let others: Vec<_> = MACHINES
             .into_iter()
@@ -71,7 +76,16 @@ impl Operation {
                 .into_iter()
                 .filter(|_| model.can_roll_back),
         );
-        *random.pick(&choices)
+        if choices
+            .iter()
+            .all(|one| model.drawn.contains(&discriminant(one)))
+        {
+            model.drawn.clear();
+        }
+        choices.retain(|one| !model.drawn.contains(&discriminant(one)));
+        let operation = *random.pick(&choices);
+        model.drawn.push(discriminant(&operation));
+        operation
     }
 
     /// Returns the machine that the operation itself powers off and on.
@@ -118,7 +132,7 @@ impl Operation {
                 cluster.edit_file(API_SERVER, BAD_SETTING)?;
                 runner.run_under_fault(&["apply --yes --timeout=3m"], Outcome::Any)?;
                 cluster.edit_file(BAD_SETTING, API_SERVER)?;
-                runner.wait_for_machines();
+                runner.wait_for_plan();
                 runner.run(APPLY)
             }
             Self::TwoConfigsAtOnce(value) => {

@@ -72,7 +72,11 @@ impl Runner<'_> {
             self.fault.is_some() || lines.len() > 1,
             "machinectl {line} failed without a fault"
         );
-        self.wait_for_machines();
+        if line.starts_with("apply") {
+            self.wait_for_plan();
+        } else {
+            self.wait_for_machines();
+        }
         let code = wait(self.start(line)?)?;
         ensure!(
             code == 0 || (REFUSED.contains(&code) && outcome == Outcome::SuccessOnce),
@@ -83,8 +87,15 @@ impl Runner<'_> {
 
     /// Gives the machines time to recover from the fault. An interrupted operation may leave them unhealthy.
     pub(crate) fn wait_for_machines(&self) {
-        let _ = until(150, "health to pass", || {
+        let _ = until(60, "health to pass", || {
             self.cluster.machinectl(&["health"]).map(|_| true)
+        });
+    }
+
+    /// Like [`Self::wait_for_machines`], before an `apply` that `health` may depend on.
+    pub(crate) fn wait_for_plan(&self) {
+        let _ = until(60, "a plan without blockers", || {
+            self.run("diff").map(|()| true)
         });
     }
 
