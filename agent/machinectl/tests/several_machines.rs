@@ -441,6 +441,15 @@ fn upgrade_stops_at_first_machine_that_rolls_back() {
 }
 
 #[test]
+fn upgrade_reports_a_machine_that_lost_power_before_the_switch() {
+    let workstation = Workstation::new(&[FakeBehavior::LosesPower]);
+    write_release_file(workstation.home.path());
+    let (exit, out, err) = workstation.run(&["upgrade", "new release", "--timeout", "20s"]);
+    let expected = "rebooted before it had switched to version 1.2.0, and still runs 1.1.0";
+    assert!(exit == 1 && err.contains(expected), "{out}{err}");
+}
+
+#[test]
 fn upgrade_reports_all_preflight_failures_before_sending_the_release() {
     let workstation = Workstation::new(&[FakeBehavior::Healthy, FakeBehavior::Refuses]);
     write_release_file(workstation.home.path());

@@ -3,9 +3,9 @@
 //! starts.
 
 pub(super) mod file;
+mod outcome;
 pub(super) mod rollback;
 
-use machine_plan::formats::api_states::OsUpgradeState;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,7 @@ use crate::target::Target;
 use crate::time;
 use crate::wait::{self, ProgressPrinter, WaitGoal};
 use file::ReleaseFile;
+use outcome::{SwitchOutcome, switch_outcome};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -369,7 +370,7 @@ async fn switch_slot(
     let left = || deadline.remaining().max(POLL_INTERVAL);
     match tokio::time::timeout(
         left(),
-        wait_for_health_checks(session, target, version, progress),
+        wait_for_health_checks(session, target, version, status.system.as_ref(), progress),
     )
     .await
     {
@@ -398,6 +399,7 @@ async fn wait_for_health_checks(
     session: &Session,
     target: &Target,
     version: &str,
+    before: Option<&SystemVersions>,
     progress: &mut ProgressPrinter,
 ) -> Result<(), Failure> {
     loop {
@@ -408,10 +410,18 @@ async fn wait_for_health_checks(
                 why => format!("{} {}: {why}", system.running, system.state),
             };
             progress.print_phase("version", &system.state, &state);
-            match OsUpgradeState::parse(&system.state) {
-                Some(OsUpgradeState::Kept) if system.running == version => return Ok(()),
-                // The agent reports this state before it reboots, while it still runs the failed version.
-                Some(OsUpgradeState::RolledBack) if system.running != version => {
+            match switch_outcome(version, before, &system) {
+                Some(SwitchOutcome::Kept) => return Ok(()),
+                Some(SwitchOutcome::Interrupted) => {
+                    let message = format!(
+                        "{target}: the machine rebooted before it had switched to version {version}, and still runs {}",
+                        system.running
+                    );
+                    return Err(
+                        Failure::failed(message).with_next_step("run the same command again")
+                    );
+                }
+                Some(SwitchOutcome::RolledBack) => {
                     let message = format!(
                         "{target}: rolled back to version {}: {}",
                         system.running, system.message
@@ -421,7 +431,7 @@ async fn wait_for_health_checks(
                         session.node_flag_value(target)
                     )));
                 }
-                _ => {}
+                None => {}
             }
         }
         progress

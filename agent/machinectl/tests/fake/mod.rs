@@ -84,6 +84,8 @@ pub enum FakeBehavior {
     DrainBlocked,
     /// A new OS version fails its health checks and is rolled back.
     RollsBack,
+    /// Loses power during the drain of an upgrade, and boots the old version.
+    LosesPower,
 }
 
 #[derive(Clone)]
@@ -859,6 +861,9 @@ impl MachineService for FakeMachine {
     async fn upgrade(&self, request: Request<UpgradeRequest>) -> Answer<UpgradeResponse> {
         let UpgradeRequest { version, force, .. } = request.into_inner();
         self.simulate_reboot(force)?;
+        if self.state.behavior == FakeBehavior::LosesPower {
+            return answer(UpgradeResponse::default());
+        }
         let mut system = self.state.system.lock().unwrap();
         assert_eq!(version, system.other);
         system.tried = version.clone();
