@@ -251,21 +251,21 @@ qemu:
 
 # The end-to-end suites. `just e2e` lists every recipe named e2e-*, and reads its comment as: what it tests | needs | duration.
 
-# clusters that form, split, reboot and upgrade; part of `check` | root | 10 min
+# diagnostics and version skew with a mock kubelet, and the components; part of `check` | root | 3 min
 [private]
 e2e-namespaces filter="": (run-suite "namespaces" filter)
 
-# CA and key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | several hours
+# with a mock kubelet: CA rotation, sixteen months, rollouts, conformance tests without pods | root | several hours
 [private]
 e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
-# a cluster of containers: DNS, a power cut, a new machine, a reset, and no leftovers; part of `test` | root | 3 min
+# clusters of containers that form, split, reset and upgrade, and a short soak test; part of `test` | root | 15 min
 [private]
-e2e-containers filter="": image (run-suite "containers" filter)
+e2e-containers filter="": image default-releases (run-suite "containers" filter)
 
-# container machines: reboots and a rollout under requests, rollbacks, registries, and MetalLB | root, Go | 40 min
+# container machines: reboots and rollouts under requests, `apply`, charts, backups, keys, registries, and MetalLB | root, Go | 2 h
 [private]
-e2e-containers-long filter="": image helm && (run-suite "containers-long" filter "--no-capture" (cache / "current-image") (justfile_directory() / "target/releases-containers"))
+e2e-containers-long filter="": image secrets-tools helm && (run-suite "containers-long" filter "--no-capture" (cache / "current-image") (justfile_directory() / "target/releases-containers"))
     @.ci/tool docker-registry >/dev/null
     @bash -c '. image/lib.sh; need_packages slirp4netns' containers-long
     image/peer/cluster-addons.sh build metallb
@@ -408,16 +408,16 @@ e2e-s3: nextest
 
 # RUNS joins of three control planes under random kills and power cuts; NETNS_SEED sets the first seed | root | 1 min a run, 100 runs
 [private]
-e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", `date +%s`):
+e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", `date +%s`): image
     @[[ $RUNS =~ ^[1-9][0-9]{0,5}$ ]] || { echo "e2e kills: the number of runs must be from 1 to 999999, not '$RUNS'" >&2; exit 2; }
     @[[ $NETNS_SEED =~ ^(0|[1-9][0-9]{0,17})$ ]] || { echo "e2e kills: NETNS_SEED must be a number of at most 18 digits, not '$NETNS_SEED'" >&2; exit 2; }
     # Batches of 25 runs keep each test well below an hour.
     for ((left = RUNS; left > 0; left -= 25, NETNS_SEED += 25)); do NETNS_RUNS=$((left < 25 ? left : 25)) just run-suite kills "" --no-capture; done
 
-# adapters, namespaces and one booted machine on each older Kubernetes minor version | root, QEMU | 30 min a version
+# adapters, namespaces, containers and one booted machine on each older Kubernetes minor version | root, QEMU | 45 min a version
 [private]
 e2e-minors *minors="1.36 1.35":
-    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces stories-minor; done
+    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces e2e-containers stories-minor; done
 
 # rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, in namespaces and on one or two booted machines | root, QEMU | 2 to 3 h
 [private]
@@ -504,7 +504,10 @@ test-binaries: nextest
     cargo nextest run --no-run --workspace
 
 [private]
-test-images: media qemu (test-releases "0.0.1" "no-usr other-patch")
+test-images: media qemu default-releases
+
+[private]
+default-releases: (test-releases "0.0.1" "no-usr other-patch")
 
 # Checks that the disk image and the installer image tell a machine with a legacy BIOS that UEFI is required.
 [private]

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use anyhow::Context;
 use qemu_tests::conformance::{Results, Suite, on_booted, on_namespaces};
+use qemu_tests::netns::Backend;
 use qemu_tests::{Image, emulated};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 
 #[test]
 fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
@@ -38,7 +39,7 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
             if api.is_empty() {
                 Ok(())
             } else {
-                on_namespaces(DOUBLE, &["cp1"], &suite, &api, &results)
+                on_namespaces(MOCK, &["cp1"], &suite, &api, &results)
             }
         });
         let rest = if rest.is_empty() {

@@ -7,11 +7,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::Cluster;
+use qemu_tests::netns::{Backend, Cluster};
 use qemu_tests::{CommandOutput, put, run};
 use servers::UdpServer;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 
 /// The operator's address, 192.0.2.1, is the gateway and runs the servers.
 const NETWORK: &str = "  network:
@@ -27,7 +27,7 @@ const MARKER: &str = "MARKER7f3a";
 
 #[test]
 fn machine_is_diagnosed_without_an_api_server() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("netns-diagnostics", DOUBLE, &["cp1"], &["w1"])?;
+    let mut cluster = Cluster::with_workers("netns-diagnostics", MOCK, &["cp1"], &["w1"])?;
     cluster.add_to_configs("machine", NETWORK)?;
     // Neither machine has the configured route yet. The worker never gets the route.
     cluster.power_on(&["cp1", "w1"])?;

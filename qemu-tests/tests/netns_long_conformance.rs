@@ -3,14 +3,15 @@
 
 use qemu_tests::TestDir;
 use qemu_tests::conformance::{Results, Suite, on_namespaces};
+use qemu_tests::netns::Backend;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 
 #[test]
 fn api_conformance_tests_pass_on_three_control_planes() -> anyhow::Result<()> {
     let (suite, test_dir) = (Suite::load()?, TestDir::new("api-results")?);
     let (tests, results) = (suite.without_pods()?, Results::open(test_dir.path())?);
-    on_namespaces(DOUBLE, &["cp1", "cp2", "cp3"], &suite, &tests, &results)?;
+    on_namespaces(MOCK, &["cp1", "cp2", "cp3"], &suite, &tests, &results)?;
     test_dir.done();
     Ok(())
 }

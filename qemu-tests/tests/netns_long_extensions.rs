@@ -2,16 +2,16 @@
 //! plane. Merging and boot entries are mocked here; `long_extensions.rs` uses the real ones.
 
 use anyhow::ensure;
-use qemu_tests::netns::Cluster;
+use qemu_tests::netns::{Backend, Cluster};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const ALL: [&str; 3] = ["cp1", "w1", "w2"];
 const OLD: &str = "00000000000000a1";
 const NEW: &str = "00000000000000b2";
 const TAINT: &str = "machined/extension-missing";
 
 fn cluster(name: &str, workers: &[&str]) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::with_workers(name, DOUBLE, &["cp1"], workers)?;
+    let cluster = Cluster::with_workers(name, MOCK, &["cp1"], workers)?;
     let all = [&["cp1"], workers].concat();
     cluster.with_slots(&all)?;
     cluster.set_extension_level(&all, "1.0.0", OLD)?;

@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use qemu_tests::netns::Cluster;
+use qemu_tests::netns::{Backend, Cluster};
 use qemu_tests::run;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
@@ -16,7 +16,7 @@ fn rollouts_from_and_back_to_an_older_agent_both_finish() -> anyhow::Result<()> 
     let built = run(&script, &[], &[], 1500)?;
     ensure!(built.code == 0, "{}", built.stderr);
 
-    let mut cluster = Cluster::new("netns-mixed-agents", DOUBLE, &CONTROL_PLANES)?;
+    let mut cluster = Cluster::new("netns-mixed-agents", MOCK, &CONTROL_PLANES)?;
     let current = cluster.set_agent(built.stdout.trim().into());
     cluster.with_slots(&CONTROL_PLANES)?;
     cluster.power_on(&CONTROL_PLANES)?;

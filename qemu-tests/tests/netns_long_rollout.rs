@@ -7,10 +7,10 @@
 //! follow one at a time without the maintenance lock.
 
 use anyhow::ensure;
-use qemu_tests::netns::{Cluster, Load};
+use qemu_tests::netns::{Backend, Cluster, Load};
 use qemu_tests::put;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
@@ -35,7 +35,7 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
 #[test]
 fn rollout_finishes_despite_leader_loss_blocked_drains_and_power_cuts() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::with_workers("netns-long-rollout", DOUBLE, &CONTROL_PLANES, &["w1", "w2"])?;
+        Cluster::with_workers("netns-long-rollout", MOCK, &CONTROL_PLANES, &["w1", "w2"])?;
     cluster.with_slots(&ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
@@ -160,7 +160,7 @@ fn rollout_upgrades_etcd_machines_first_and_can_be_undone_after_an_abort() -> an
     let (etcd, control_planes) = (["etcd1", "etcd2", "etcd3"], ["cp1", "cp2"]);
     let all = [&etcd[..], &control_planes].concat();
     let mut cluster =
-        Cluster::with_dedicated_etcd("netns-long-rollout-apart", DOUBLE, &etcd, &control_planes)?;
+        Cluster::with_dedicated_etcd("netns-long-rollout-apart", MOCK, &etcd, &control_planes)?;
     cluster.with_slots(&all)?;
     cluster.power_on(&all)?;
     cluster.enrol(&all)?;

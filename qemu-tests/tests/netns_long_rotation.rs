@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::{Cluster, Load};
+use qemu_tests::netns::{Backend, Cluster, Load};
 use steps::{
     OldCredentials, PKI, check_csr_is_signed, fails_with, file, kubectl, read_on, rotate,
     start_cluster, succeeds, until_done, until_held_by, until_rollout, use_token,
     wait_until_settled,
 };
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 4] = ["cp1", "cp2", "cp3", "w1"];
 
 #[test]
 fn ha_rotation_waits_for_a_worker_that_is_off_and_no_request_fails() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("netns-rotation", DOUBLE, &CONTROL_PLANES, &["w1"])?;
+    let mut cluster = Cluster::with_workers("netns-rotation", MOCK, &CONTROL_PLANES, &["w1"])?;
     start_cluster(&mut cluster, &ALL)?;
     let first = OldCredentials::save(&mut cluster, "first", "cp1")?;
     let load = Load::once_a_second(&cluster, 5000);
@@ -49,7 +49,7 @@ fn ha_rotation_waits_for_a_worker_that_is_off_and_no_request_fails() -> anyhow::
 #[test]
 fn second_ha_rotation_waits_for_every_etcd_restart_and_no_request_fails() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::with_workers("netns-rotation-second", DOUBLE, &CONTROL_PLANES, &["w1"])?;
+        Cluster::with_workers("netns-rotation-second", MOCK, &CONTROL_PLANES, &["w1"])?;
     let first = rotate_cp1_and_join_the_other_machines(&mut cluster)?;
     let load = Load::once_a_second(&cluster, 5000);
 
@@ -167,7 +167,7 @@ const TOKEN_SECRET: &str = "{apiVersion: v1, kind: Secret, type: kubernetes.io/s
 fn planned_rotation_waits_for_tokens_gives_up_a_worker_and_cannot_be_undone() -> anyhow::Result<()>
 {
     let mut cluster =
-        Cluster::with_workers("netns-rotation-planned", DOUBLE, &["cp1"], &["w1", "w2"])?;
+        Cluster::with_workers("netns-rotation-planned", MOCK, &["cp1"], &["w1", "w2"])?;
     cluster.enable_clock_shifting();
     start_cluster(&mut cluster, &["cp1", "w1", "w2"])?;
     let old = OldCredentials::save(&mut cluster, "old", "cp1")?;
@@ -342,8 +342,7 @@ fn rejoin_given_up_worker(cluster: &mut Cluster, old: &OldCredentials) -> anyhow
 
 #[test]
 fn leak_rotation_with_dedicated_etcd_survives_a_killed_machinectl() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::with_dedicated_etcd("netns-rotation-leak", DOUBLE, &["e1"], &["cp1"])?;
+    let mut cluster = Cluster::with_dedicated_etcd("netns-rotation-leak", MOCK, &["e1"], &["cp1"])?;
     cluster.power_on(&["e1", "cp1"])?;
     cluster.enrol(&["e1", "cp1"])?;
     cluster.machinectl(
@@ -445,7 +444,7 @@ fn kill_at_every_step(cluster: &Cluster, args: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn ca_that_cannot_cross_sign_holds_the_issue_pass_until_old_pods_are_gone() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("netns-rotation-pathlen", DOUBLE, &["cp1"])?;
+    let mut cluster = Cluster::new("netns-rotation-pathlen", MOCK, &["cp1"])?;
     let imported = Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/pki/tests/imported");
     let mut ca = "kubernetesCA:\n".to_owned();
     for (field, extension) in [("certificate", "crt"), ("key", "key")] {
@@ -496,7 +495,7 @@ fn rotation_waits_for_a_trial_boot_and_a_lost_state_never_restores_the_old_ca() 
 {
     /// The initrd creates this file in a trial boot, and a passed trial removes it.
     const TRIAL_MARKER: &str = "/run/systemd/system.conf.d/20-trial.conf";
-    let mut cluster = Cluster::with_workers("netns-rotation-trial", DOUBLE, &["cp1"], &["w1"])?;
+    let mut cluster = Cluster::with_workers("netns-rotation-trial", MOCK, &["cp1"], &["w1"])?;
     cluster.with_slots(&["cp1", "w1"])?;
     start_cluster(&mut cluster, &["cp1", "w1"])?;
     let old = OldCredentials::save(&mut cluster, "old", "cp1")?;

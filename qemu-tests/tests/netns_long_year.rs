@@ -2,10 +2,10 @@
 //! leaf certificates, and etcd is backed up each month. No client request may fail.
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Cluster, Load};
+use qemu_tests::netns::{Backend, Cluster, Load};
 use serde_json::Value;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 /// Long enough for every leaf certificate, which is valid for a year, to need renewal.
@@ -14,7 +14,7 @@ const BACKUPS_KEPT: usize = 3;
 
 #[test]
 fn unattended_cluster_renews_certificates_and_backs_up_for_16_months() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("netns-year", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::new("netns-year", MOCK, &ALL)?;
     cluster.enable_clock_shifting();
     let backup = format!("  etcd: {{backup: {{interval: 30d, keep: {BACKUPS_KEPT}}}}}\n");
     cluster.add_to_configs("cluster", &backup)?;

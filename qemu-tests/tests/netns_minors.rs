@@ -6,10 +6,10 @@
 //! API server that fails to start must be rolled back to its previous minor version.
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Cluster, Load};
+use qemu_tests::netns::{Backend, Cluster, Load};
 use qemu_tests::put;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
@@ -84,7 +84,7 @@ fn create_cluster(
     settings: &str,
 ) -> anyhow::Result<(Cluster, String)> {
     let all = [control_planes, workers].concat();
-    let mut cluster = Cluster::with_workers(name, DOUBLE, control_planes, workers)?;
+    let mut cluster = Cluster::with_workers(name, MOCK, control_planes, workers)?;
     cluster.with_slots(&all)?;
     let release = cluster.with_old_minors(&all, &["v1.36", "v1.35"], &["v3.6"])?;
     cluster.add_to_configs("cluster", settings)?;
@@ -325,7 +325,7 @@ fn minor_upgrade_reports_removed_apis_and_rolls_back_a_failing_api_server() -> a
 #[test]
 fn one_edit_of_the_cluster_file_takes_a_release_with_a_minor_version() -> anyhow::Result<()> {
     let all = ["cp1", "w1"];
-    let mut cluster = Cluster::with_workers("netns-minors-file", DOUBLE, &all[..1], &all[1..])?;
+    let mut cluster = Cluster::with_workers("netns-minors-file", MOCK, &all[..1], &all[1..])?;
     cluster.with_slots(&all)?;
     let release = cluster.with_old_minors(&all, &["v1.36"], &[])?;
     let repo = cluster.repository_from_configs()?;
@@ -362,7 +362,7 @@ fn one_edit_of_the_cluster_file_takes_a_release_with_a_minor_version() -> anyhow
 fn worker_reboots_once_for_a_release_and_a_minor_version_and_rolls_both_back() -> anyhow::Result<()>
 {
     let all = ["cp1", "w1"];
-    let mut cluster = Cluster::with_workers("netns-minors-once", DOUBLE, &all[..1], &all[1..])?;
+    let mut cluster = Cluster::with_workers("netns-minors-once", MOCK, &all[..1], &all[1..])?;
     cluster.with_slots(&all)?;
     let release = cluster.with_old_minors(&all, &["v1.36"], &[])?;
     cluster.power_on(&all)?;

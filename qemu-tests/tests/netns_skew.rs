@@ -2,14 +2,14 @@
 //! components, and report how to fix that.
 
 use anyhow::ensure;
-use qemu_tests::netns::Cluster;
+use qemu_tests::netns::{Backend, Cluster};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 const ALL: [&str; 3] = ["cp1", "cp2", "w1"];
 
 #[test]
 fn api_server_and_kubelet_too_old_for_the_cluster_are_not_started() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("netns-skew", DOUBLE, &ALL[..2], &ALL[2..])?;
+    let mut cluster = Cluster::with_workers("netns-skew", MOCK, &ALL[..2], &ALL[2..])?;
     let current = std::env::var("KUBERNETES_VERSION")?;
     let version_line = |version: &str| format!("kubernetesVersion: {version}");
     cluster.with_slots(&ALL)?;

@@ -4,11 +4,11 @@
 mod scenario;
 
 use anyhow::Context;
-use qemu_tests::netns::Cluster;
+use qemu_tests::netns::{Backend, Cluster};
 use qemu_tests::{Deadline, put};
 use scenario::{APPLY, Scenario, boot_empty};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 
 const PROVIDER_WITH_SOPS: &str = r#"provider "machined" {
   secrets_file  = "secrets.sops.yaml"
@@ -21,7 +21,7 @@ const UNREACHABLE_WARNING: &str = "Cannot check every machine";
 #[test]
 fn machines_are_created_added_removed_and_replaced() -> anyhow::Result<()> {
     let names = ["cp1", "cp2", "cp3", "w1", "w2"];
-    let cluster = Cluster::with_workers("tofu-ha", DOUBLE, &names[..3], &names[3..])?;
+    let cluster = Cluster::with_workers("tofu-ha", MOCK, &names[..3], &names[3..])?;
     let mut test = Scenario::new(cluster, include_str!("netns_terraform/ephemeral.tf"))?;
     test.declare(&names[..4], Some(1))?;
     test.succeed(APPLY)?;
@@ -91,7 +91,7 @@ fn member_id(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
 
 #[test]
 fn interrupted_create_resumes_and_a_lost_cluster_is_not_bootstrapped_again() -> anyhow::Result<()> {
-    let cluster = Cluster::with_workers("tofu-faults", DOUBLE, &["cp1"], &["w1"])?;
+    let cluster = Cluster::with_workers("tofu-faults", MOCK, &["cp1"], &["w1"])?;
     let mut test = Scenario::new(cluster, PROVIDER_WITH_SOPS)?;
     test.declare(&["cp1", "w1"], Some(1))?;
     let (code, shown) = test.run_until(APPLY, Some("==> cp1: bootstrap"))?;

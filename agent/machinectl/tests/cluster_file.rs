@@ -1,5 +1,5 @@
 //! Tests the commands that read a cluster file, with files as people save them and with fake
-//! machines. `qemu-tests/tests/netns_long_cluster_file.rs` tests `apply` on real agents.
+//! machines. `qemu-tests/tests/container_long_cluster_file.rs` tests `apply` on real agents.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,

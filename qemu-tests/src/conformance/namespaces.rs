@@ -4,18 +4,17 @@
 use super::results::Results;
 use super::run::{Target, run};
 use super::suite::{Suite, Test};
-use crate::netns::{Cluster, Net};
+use crate::netns::{Backend, Cluster, Net};
 
 /// Runs the tests on control planes with these names and the default `gen config` settings.
-/// `double` is the path of `node-double`.
 pub fn on_namespaces(
-    double: &str,
+    backend: Backend<'_>,
     names: &[&str],
     suite: &Suite,
     tests: &[Test],
     results: &Results,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster::bootstrapped("netns-conformance", double, names)?;
+    let cluster = Cluster::bootstrapped("netns-conformance", backend, names)?;
     let target = Target {
         name: "namespaces",
         kubeconfig: cluster.home().join("kubeconfig"),

@@ -4,7 +4,7 @@
 
 use super::net::Net;
 use super::node::Node;
-use super::programs::{Balancer, NodeBinaries};
+use super::programs::{Backend, Balancer, NodeBinaries};
 use crate::vm::TestDir;
 
 /// Running machines without the agent. The network is the last field, so that it is dropped last.
@@ -19,17 +19,17 @@ pub struct AgentlessCluster {
 impl AgentlessCluster {
     /// Creates and powers on machines with these names.
     pub fn new(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        let programs = NodeBinaries::from_env(double)?.without_agent();
+        let programs = NodeBinaries::from_env(Backend::Mock(double))?.without_agent();
         let (shop, net) = (TestDir::new(test_name)?, Net::new()?);
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let address = format!("192.0.2.{}", 11 + index);
-            let mut node = Node::new(shop.path(), name, &address, b"")?;
+            let mut node = Node::new(&programs, shop.path(), (name, &address), b"")?;
             node.power_on(&net, &programs)?;
             nodes.push(node);
         }
         let to: Vec<_> = nodes.iter().map(|node| node.address.as_str()).collect();
-        let balancer = Balancer::start(&programs, &to)?;
+        let balancer = Balancer::start(&to)?;
         Ok(Self {
             nodes,
             balancer,

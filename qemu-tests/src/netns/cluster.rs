@@ -1,4 +1,4 @@
-//! A cluster of namespace machines behind a load balancer or a virtual IP.
+//! A cluster behind a load balancer or a virtual IP.
 
 mod unmanaged;
 
@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use super::net::{ENDPOINT, Net};
-use super::node::{Node, ShutdownKind};
-use super::programs::{Balancer, NodeBinaries};
+use super::node::Node;
+use super::programs::{Backend, Balancer, NodeBinaries};
 use crate::command::{gen_config, gen_enrolment, run_quietly};
 use crate::deadline::Deadline;
 use crate::put;
@@ -33,14 +33,14 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates powered-off control planes and their configs, behind a load balancer.
-    pub fn new(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        Self::with_gen_config_args(test_name, double, names, &[])
+    pub fn new(test_name: &str, backend: Backend<'_>, names: &[&str]) -> anyhow::Result<Self> {
+        Self::with_gen_config_args(test_name, backend, names, &[])
     }
 
     /// Like [`Self::new`], with extra arguments for `gen config`.
     pub fn with_gen_config_args(
         test_name: &str,
-        double: &str,
+        backend: Backend<'_>,
         names: &[&str],
         extra_args: &[&str],
     ) -> anyhow::Result<Self> {
@@ -53,13 +53,13 @@ impl Cluster {
             &control_plane_list,
         ];
         let words = [&words[..], extra_args].concat();
-        Self::generate(test_name, double, names, &words)?.with_balancer(0..names.len())
+        Self::generate(test_name, backend, names, &words)?.with_balancer(0..names.len())
     }
 
     /// Creates control planes followed by workers.
     pub fn with_workers(
         test_name: &str,
-        double: &str,
+        backend: Backend<'_>,
         control_planes: &[&str],
         workers: &[&str],
     ) -> anyhow::Result<Self> {
@@ -78,7 +78,7 @@ impl Cluster {
         ];
         let cluster = Self::generate(
             test_name,
-            double,
+            backend,
             &[control_planes, workers].concat(),
             &words,
         )?;
@@ -90,7 +90,7 @@ impl Cluster {
             .iter()
             .map(|node| node.address.as_str())
             .collect();
-        self.balancer = Some(Balancer::start(&self.programs, &to)?);
+        self.balancer = Some(Balancer::start(&to)?);
         Ok(self)
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
     /// forwards to the control planes.
     pub fn with_dedicated_etcd(
         test_name: &str,
-        double: &str,
+        backend: Backend<'_>,
         etcd: &[&str],
         control_planes: &[&str],
     ) -> anyhow::Result<Self> {
@@ -107,11 +107,15 @@ impl Cluster {
         let words = ["--endpoint", &endpoint, "--etcd-nodes", &at];
         let words = [&["--control-planes", &control_plane_list], &words[..]].concat();
         let names = [etcd, control_planes].concat();
-        Self::generate(test_name, double, &names, &words)?.with_balancer(etcd.len()..names.len())
+        Self::generate(test_name, backend, &names, &words)?.with_balancer(etcd.len()..names.len())
     }
 
     /// Like [`Self::new`], but with a virtual IP instead of a load balancer.
-    pub fn with_virtual_ip(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
+    pub fn with_virtual_ip(
+        test_name: &str,
+        backend: Backend<'_>,
+        names: &[&str],
+    ) -> anyhow::Result<Self> {
         let control_plane_list = node_list(names, 0);
         let words = [
             "--virtual-ip",
@@ -119,17 +123,17 @@ impl Cluster {
             "--control-planes",
             &control_plane_list,
         ];
-        Self::generate(test_name, double, names, &words)
+        Self::generate(test_name, backend, names, &words)
     }
 
     fn generate(
         test_name: &str,
-        double: &str,
+        backend: Backend<'_>,
         names: &[&str],
         words: &[&str],
     ) -> anyhow::Result<Self> {
         let (programs, shop, net) = (
-            NodeBinaries::from_env(double)?,
+            NodeBinaries::from_env(backend)?,
             TestDir::new(test_name)?,
             Net::new()?,
         );
@@ -139,7 +143,12 @@ impl Cluster {
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let bundle = gen_enrolment(home, &documents, name)?;
-            nodes.push(Node::new(home, name, &address(index), &bundle)?);
+            nodes.push(Node::new(
+                &programs,
+                home,
+                (name, &address(index)),
+                &bundle,
+            )?);
         }
         Ok(Self {
             nodes,
@@ -153,8 +162,12 @@ impl Cluster {
 
     /// Creates a running cluster: bootstraps the first machine and waits until all machines have
     /// joined.
-    pub fn bootstrapped(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        let mut cluster = Self::new(test_name, double, names)?;
+    pub fn bootstrapped(
+        test_name: &str,
+        backend: Backend<'_>,
+        names: &[&str],
+    ) -> anyhow::Result<Self> {
+        let mut cluster = Self::new(test_name, backend, names)?;
         cluster.power_on(names)?;
         cluster.enrol(names)?;
         cluster.bootstrap(names[0], 180)?;
@@ -228,8 +241,8 @@ impl Cluster {
     /// since.
     pub fn start_failing_arp_lookup(&self, name: &str) -> anyhow::Result<()> {
         let [nsenter, space] = Net::operator_prefix();
-        let ask = "cd /proc/sys/net/ipv4/neigh/br0 && echo 1 >mcast_solicit && echo 5000 >retrans_time_ms \
-                   && ip neigh flush dev br0 && echo >/dev/udp/$0/9";
+        let ask = "cd /proc/sys/net/ipv4/neigh/bridge0 && echo 1 >mcast_solicit && echo 5000 >retrans_time_ms \
+                   && ip neigh flush dev bridge0 && echo >/dev/udp/$0/9";
         let words = [&space, "bash", "-c", ask, &self.node_ref(name)?.address];
         let deadline = Deadline::new(20, format!("the ARP lookup for {name} to start"));
         let output = run_quietly(Path::new(&nsenter), &words, &[], &deadline)?;
@@ -259,10 +272,9 @@ impl Cluster {
 
     /// Gives a powered-off machine a new enrolment bundle, from the cluster's current secrets.
     pub fn renew_enrolment_bundle(&mut self, name: &str) -> anyhow::Result<()> {
-        let (home, address) = (self.home().to_owned(), self.node_ref(name)?.address.clone());
         let (secrets, file) = (
             self.documents.join("secrets.yaml"),
-            home.join("renewed.pem"),
+            self.home().join("renewed.pem"),
         );
         let [secrets, path] = [&secrets, &file].map(|path| path.display().to_string());
         let generate = [
@@ -276,8 +288,12 @@ impl Cluster {
             "--force",
         ];
         self.machinectl(&generate, 30)?;
-        *self.node(name)? = Node::new(&home, name, &address, &std::fs::read(file)?)?;
-        Ok(())
+        self.set_enrolment_bundle(name, &std::fs::read_to_string(file)?)
+    }
+
+    /// Sets the enrolment bundle with which a machine is powered on next. Empty text is no bundle.
+    pub fn set_enrolment_bundle(&mut self, name: &str, bundle: &str) -> anyhow::Result<()> {
+        self.node(name)?.system.set_enrolment(bundle)
     }
 
     /// Allows shifting the clock of machines that are powered on afterwards. Every clock read then
@@ -326,13 +342,8 @@ impl Cluster {
 
     /// Waits until a machine goes down to reboot, and leaves it powered off.
     pub fn wait_until_down_for_reboot(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
-        let (node, net, _) = self.node_with_environment(name)?;
-        let ended = node.wait_for_shutdown(net, seconds)?;
-        ensure!(
-            ended == ShutdownKind::Reboot,
-            "{name} went down with {ended:?} instead of rebooting"
-        );
-        Ok(())
+        self.node(name)?.wait_for_reboot(seconds)?;
+        self.cut_power(name)
     }
 
     /// Powers on all machines that have gone down to reboot.
@@ -340,7 +351,10 @@ impl Cluster {
         let ended = self
             .nodes
             .iter_mut()
-            .filter_map(|node| node.has_shut_down().then(|| node.name.clone()));
+            .filter(|node| node.is_on())
+            .filter_map(|node| {
+                (!matches!(node.system.shutdown(), Ok(None))).then(|| node.name.clone())
+            });
         ended
             .collect::<Vec<_>>()
             .iter()
@@ -349,8 +363,10 @@ impl Cluster {
 
     /// Waits until a machine goes down to reboot, and powers it on again.
     pub fn complete_reboot(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
-        self.wait_until_down_for_reboot(name, seconds)?;
-        self.power_on(&[name])
+        let (node, net, programs) = self.node_with_environment(name)?;
+        node.wait_for_reboot(seconds)?;
+        eprintln!("{name} is rebooting");
+        node.system.finish_reboot(net, programs)
     }
 
     /// Sets the agent that machines run from their next boot on, and returns the previous one.
@@ -366,7 +382,8 @@ impl Cluster {
             "disconnected"
         };
         eprintln!("the network cable of {name} is {what}");
-        self.net.set_link(name, connected)
+        self.net
+            .set_link(&self.node_ref(name)?.system.link(), connected)
     }
 
     /// Returns the machines that hold the virtual IP.
@@ -378,7 +395,10 @@ impl Cluster {
     pub fn holders_of(&self, address: &str) -> anyhow::Result<Vec<String>> {
         let mut holders = Vec::new();
         for node in self.nodes.iter().filter(|node| node.is_on()) {
-            let [nsenter, space] = node.network_prefix();
+            // A machine that is rebooting has no network namespace.
+            let Ok([nsenter, space]) = node.network_prefix() else {
+                continue;
+            };
             let words = [&space, "ip", "-o", "address", "show"];
             let deadline = Deadline::new(20, format!("the addresses of {}", node.name));
             let shown = run_quietly(Path::new(&nsenter), &words, &[], &deadline)?;

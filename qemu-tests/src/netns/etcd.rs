@@ -70,7 +70,7 @@ impl LocalEtcdctl<'_> {
         args: &[&str],
         deadline: &Deadline,
     ) -> anyhow::Result<CommandOutput> {
-        let [nsenter, inside] = self.0.network_prefix();
+        let [nsenter, inside] = self.0.network_prefix()?;
         let option = |name: &str, file: &str| format!("--{name}={}", pki.join(file).display());
         let options = [
             option("cacert", "ca.crt"),

@@ -1,14 +1,15 @@
-//! Machines built from Linux namespaces. Each node has its own network, mounts, processes and
-//! hostname, and runs the real agent, etcd and control plane components at native speed.
-//! `node-double` mocks the rest of the system. This needs root. Nothing is visible outside the
-//! namespaces or outlives the test.
+//! Clusters in an isolated test network, in which a test enrols and bootstraps each machine itself.
+//! The machines are [container machines or mock machines](Backend). This needs root. Nothing is visible
+//! outside the namespaces or outlives the test.
 
 mod bare;
 pub mod clock;
 mod cluster;
+mod container;
 mod etcd;
 mod kubeadm;
 mod load;
+mod mock;
 mod net;
 mod node;
 mod operator;
@@ -21,6 +22,6 @@ pub use etcd::{EtcdMemberStatus, LocalEtcdctl};
 pub use kubeadm::Kubeadm;
 pub use load::Load;
 pub use net::{ENDPOINT, Net};
-pub use node::{Node, ShutdownKind};
+pub use node::Node;
 pub use operator::Member;
-pub use programs::NodeBinaries;
+pub use programs::{Backend, NodeBinaries};

@@ -19,7 +19,7 @@ static SLOT: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the name of one of this network's namespaces.
 fn namespace_name(suffix: &str) -> String {
-    format!("machined-{}-{suffix}", SLOT.load(Ordering::Relaxed))
+    format!("machined-{}-{suffix}", Net::slot())
 }
 
 /// Returns the name of the namespace with the bridge.
@@ -33,9 +33,13 @@ const OPERATOR_ADDRESS: &str = "192.0.2.1/24";
 pub const ENDPOINT: &str = "192.0.2.10";
 
 /// A script that deletes all namespaces whose names start with `$0`, and kills every process in
-/// them.
+/// them. The launchers of container machines first get up to 30 seconds to remove their cgroups.
 const CLEANUP_SCRIPT: &str = r#"
 for name in $(ip netns list | sed -n "s/^\($0[^ ]*\).*/\1/p"); do
+    for pid in $(ip netns pids "$name"); do
+        grep -qz '^launcher$' "/proc/$pid/cmdline" 2>&- && kill "$pid" &&
+            timeout 30 sh -c "while [ -e /proc/$pid/exe ]; do sleep 0.1; done"
+    done
     for pid in $(ip netns pids "$name"); do kill -9 "$pid" 2>&-; done
     ip netns delete "$name" || failed=1
 done
@@ -80,15 +84,28 @@ impl Net {
             "link set lo up",
             // A bridge without an address of its own changes it when a node is plugged in, and the other
             // nodes then answer to the old one.
-            "link add br0 address 52:54:00:6e:72:01 type bridge",
-            "link set br0 up",
-            &format!("address add {OPERATOR_ADDRESS} dev br0"),
-            &format!("address add {ENDPOINT}/24 dev br0"),
+            "link add bridge0 address 52:54:00:6e:72:01 type bridge",
+            "link set bridge0 up",
+            &format!("address add {OPERATOR_ADDRESS} dev bridge0"),
+            &format!("address add {ENDPOINT}/24 dev bridge0"),
         ] {
             let args: Vec<_> = args.split(' ').collect();
             ip(&[&["-n", &lan], &args[..]].concat())?;
         }
+        // The gateway then replies with ICMP unreachable, so requests to other networks fail at once.
+        let forward = "echo 1 >/proc/sys/net/ipv4/ip_forward";
+        ip(&["netns", "exec", &lan, "sh", "-c", forward])?;
         Ok(net)
+    }
+
+    /// Returns a number that no other test network on this host has.
+    pub(super) fn slot() -> usize {
+        SLOT.load(Ordering::Relaxed)
+    }
+
+    /// Returns the MAC address of the machine whose IP address ends with `host`.
+    pub(super) fn mac_address(host: u8) -> String {
+        format!("52:54:00:6e:73:{host:02x}")
     }
 
     /// Returns the command prefix that runs a program in the operator's network namespace.
@@ -106,13 +123,13 @@ impl Net {
     pub(super) fn plug(&self, node: &str, address: &str) -> anyhow::Result<()> {
         let (lan, namespace, cable) = (lan(), namespace_name(node), node);
         let last = address.rsplit('.').next().unwrap_or_default();
-        let mac = format!("52:54:00:6e:73:{:02x}", last.parse::<u8>()?);
+        let mac = Self::mac_address(last.parse()?);
         let address = format!("{address}/24");
         ip(&["netns", "add", &namespace])?;
         let pair = ["-n", &lan, "link", "add", cable, "type", "veth", "peer"];
         let peer = ["name", "en0", "address", &mac, "netns", &namespace];
         ip(&[&pair[..], &peer].concat())?;
-        ip(&["-n", &lan, "link", "set", cable, "master", "br0", "up"])?;
+        ip(&["-n", &lan, "link", "set", cable, "master", "bridge0", "up"])?;
         ip(&["-n", &namespace, "address", "add", &address, "dev", "en0"])?;
         ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
         ip(&["-n", &namespace, "link", "set", "en0", "up"])
@@ -125,9 +142,9 @@ impl Net {
     }
 
     /// Connects or disconnects a node's network cable.
-    pub(super) fn set_link(&self, node: &str, connected: bool) -> anyhow::Result<()> {
+    pub(super) fn set_link(&self, link: &str, connected: bool) -> anyhow::Result<()> {
         let state = if connected { "up" } else { "down" };
-        ip(&["-n", &lan(), "link", "set", node, state])
+        ip(&["-n", &lan(), "link", "set", link, state])
     }
 }
 

@@ -159,6 +159,15 @@ impl Cluster {
         self.fetch_kubeconfig(name)
     }
 
+    /// Waits until these machines have reached the state that their configs describe.
+    pub fn until_settled(&self, names: &[&str]) -> anyhow::Result<()> {
+        names.iter().try_for_each(|name| {
+            let at = self.node_argument(name)?;
+            self.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 400)
+                .map(drop)
+        })
+    }
+
     /// Fetches the administrator's kubeconfig from a machine.
     pub fn fetch_kubeconfig(&self, name: &str) -> anyhow::Result<()> {
         let path = self.home().join("kubeconfig").display().to_string();

@@ -10,11 +10,20 @@ use anyhow::Context;
 
 use super::net::{ENDPOINT, Net};
 
+/// The kind of a cluster's machines.
+#[derive(Debug, Clone, Copy)]
+pub enum Backend<'a> {
+    /// The node image in containers.
+    Containers,
+    /// Machines whose systemd and kubelet are mocked by the `node-double` at this path.
+    Mock(&'a str),
+}
+
 /// The binaries that run on a node, and their clock offset.
 #[derive(Debug, Clone)]
 pub struct NodeBinaries {
-    /// The `node-double` binary, which mocks the system around the agent.
-    pub double: PathBuf,
+    /// The `node-double` binary, which mocks the system around the agent. Container machines have none.
+    pub double: Option<PathBuf>,
     /// The agent.
     pub machined: PathBuf,
     /// The directory of the control plane binaries.
@@ -31,7 +40,7 @@ impl NodeBinaries {
     }
 
     /// Reads the paths from the environment variables that the `just` recipe sets.
-    pub fn from_env(double: &str) -> anyhow::Result<Self> {
+    pub fn from_env(backend: Backend<'_>) -> anyhow::Result<Self> {
         let path = |variable: &str| {
             let path = std::env::var_os(variable).map(PathBuf::from);
             let path = path.filter(|path| path.exists());
@@ -40,7 +49,10 @@ impl NodeBinaries {
             })
         };
         Ok(Self {
-            double: double.into(),
+            double: match backend {
+                Backend::Containers => None,
+                Backend::Mock(double) => Some(double.into()),
+            },
             machined: path("MACHINED")?,
             kubernetes: path("KUBERNETES_BINARIES")?,
             clock_offset: None,
@@ -57,8 +69,8 @@ impl NodeBinaries {
     /// cluster's clock offset.
     pub(super) fn operator_command(&self, program: &str) -> Vec<String> {
         let mut args = Net::operator_prefix().to_vec();
-        if let Some(seconds) = self.offset_seconds() {
-            let double = self.double.display().to_string();
+        if let Some((seconds, double)) = self.offset_seconds().zip(self.double.as_ref()) {
+            let double = double.display().to_string();
             args.extend([double, "ahead".to_owned(), seconds.to_string()]);
         }
         args.push(program.to_owned());
@@ -70,13 +82,16 @@ impl NodeBinaries {
 pub(super) struct Balancer(Child);
 
 impl Balancer {
-    pub(super) fn start(programs: &NodeBinaries, to: &[&str]) -> anyhow::Result<Self> {
+    pub(super) fn start(to: &[&str]) -> anyhow::Result<Self> {
+        // Cargo puts the package's programs beside the benchmark, and one directory above the tests.
+        let mut directory = std::env::current_exe()?;
+        while directory.pop() && directory.ends_with("deps") {}
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL"])
             .args(Net::operator_prefix())
-            .arg(&programs.double)
-            .args(["balance", ENDPOINT, "6443,50000", &to.join(",")])
+            .arg(directory.join("load-balancer"))
+            .args([ENDPOINT, "6443,50000", &to.join(",")])
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
         Ok(Self(command.spawn().context("start the load balancer")?))

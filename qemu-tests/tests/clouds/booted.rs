@@ -154,7 +154,7 @@ fn with_vm(
     );
     let mut cluster = Cluster::new(
         &format!("cloud-{name}"),
-        env!("CARGO_BIN_EXE_node-double"),
+        qemu_tests::netns::Backend::Mock(env!("CARGO_BIN_EXE_node-double")),
         &["cp1"],
     )?;
     network::isolated(|| {

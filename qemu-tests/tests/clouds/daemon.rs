@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Net, Node, NodeBinaries};
+use qemu_tests::netns::{Backend, Net, Node, NodeBinaries};
 use qemu_tests::{TestDir, gen_config, gen_enrolment, machinectl, put, until};
 
 use crate::mock::{Availability, Mock};
@@ -250,7 +250,8 @@ impl Cloud<'_> {
         named: Option<&str>,
     ) -> anyhow::Result<Instance> {
         let address = format!("192.0.2.{}", 11 + platform as u8);
-        let mut node = Node::new(self.home, platform.name(), &address, b"")?;
+        let programs = NodeBinaries::from_env(Backend::Mock(env!("CARGO_BIN_EXE_node-double")))?;
+        let mut node = Node::new(&programs, self.home, (platform.name(), &address), b"")?;
         let folder = self.home.join(&node.name);
         std::fs::remove_file(folder.join("credentials/machined.enrolment"))?;
         put(
@@ -264,10 +265,7 @@ impl Cloud<'_> {
         for ((file, _), value) in dmi {
             put(&folder.join("dmi").join(file), &format!("{value}\n"))?;
         }
-        node.power_on(
-            self.net,
-            &NodeBinaries::from_env(env!("CARGO_BIN_EXE_node-double"))?,
-        )?;
+        node.power_on(self.net, &programs)?;
         node.console("machined: maintenance", 60)?;
         Ok(Instance {
             platform,

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Cluster, LocalEtcdctl, Net};
+use qemu_tests::netns::{Backend, Cluster, LocalEtcdctl, Net};
 use qemu_tests::{Deadline, put, run_quietly};
 use serde_json::{Value, json};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 
 /// Limits the kills of one command, in case its output never repeats.
 const MAX_KILLS: usize = 40;
@@ -46,7 +46,7 @@ impl Scenario {
         body: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut test = Self {
-            cluster: Cluster::without_configs(test_name, DOUBLE, names)?,
+            cluster: Cluster::without_configs(test_name, MOCK, names)?,
             endpoint,
             control_planes: BTreeSet::new(),
             external_etcd: None,

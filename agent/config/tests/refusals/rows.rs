@@ -395,7 +395,7 @@ pub const ROWS: &[Row] = &[
             CORPUS,
             FILES,
             (
-                "qemu-tests/tests/netns_endpoint.rs",
+                "qemu-tests/tests/container_endpoint.rs",
                 "virtual_ip_fails_over_to_a_machine_with_a_ready_api_server",
             ),
         ],

@@ -50,7 +50,7 @@ const fn test(file: &'static str, name: &'static str) -> Test {
 }
 
 const KILLS: Test = test(
-    "qemu-tests/tests/netns_long_kills.rs",
+    "qemu-tests/tests/container_long_kills.rs",
     "joins_survive_kills_and_power_cuts",
 );
 const THREE: Test = test(

@@ -19,7 +19,7 @@ const FILES: usize = 200_000;
 const RUNS: usize = 5;
 
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("bench-diagnostics", &settings.double, &["cp1"])?;
+    let mut cluster = Cluster::new("bench-diagnostics", settings.backend(), &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     let home = cluster.home().to_owned();

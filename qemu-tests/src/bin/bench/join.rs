@@ -54,7 +54,7 @@ impl Column {
 /// Measures from just before the configs are sent until all machines are etcd voters and Ready
 /// nodes.
 fn measure_machined(settings: &Settings, names: &[&str]) -> anyhow::Result<Effort> {
-    let mut cluster = Cluster::new("bench-join", &settings.double, names)?;
+    let mut cluster = Cluster::new("bench-join", settings.backend(), names)?;
     cluster.power_on(names)?;
     for name in names {
         cluster.node(name)?.console("machined: maintenance", 60)?;

@@ -38,7 +38,7 @@ const FAKE_NODE_SELECTOR: &str = "labelSelector=bench%3Dlook";
 
 /// Measures the small and the large cluster alternately.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("bench-look", &settings.double, &["cp1"])?;
+    let mut cluster = Cluster::new("bench-look", settings.backend(), &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;

@@ -42,7 +42,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         &names.join(","),
     ];
     let mut cluster =
-        Cluster::with_gen_config_args("bench-rollout", &settings.double, &["cp1"], &args)?;
+        Cluster::with_gen_config_args("bench-rollout", settings.backend(), &["cp1"], &args)?;
     agents::start_simulated_agents(cluster.config_dir(), &names, AGENT_ADDRESS)?;
     cluster.with_slots(&["cp1"])?;
     cluster.power_on(&["cp1"])?;
@@ -76,7 +76,7 @@ fn measure(cluster: &mut Cluster, release: &str, machines: usize) -> anyhow::Res
     })?;
     upgraded_agents().clear();
 
-    let (agent, network) = (agent_pid()?, cluster.node("cp1")?.network_prefix());
+    let (agent, network) = (agent_pid()?, cluster.node("cp1")?.network_prefix()?);
     let (cpu_before, before) = (cpu_time_ms(agent)?, api_connections(&network, agent)?);
     let mut after = before.clone();
     // A percentage would let the larger rollout finish its upgrades in as few passes as the smaller.

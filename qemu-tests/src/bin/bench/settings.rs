@@ -49,6 +49,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the kind of machine for the benchmarks that need no pods.
+    pub fn backend(&self) -> qemu_tests::netns::Backend<'_> {
+        qemu_tests::netns::Backend::Mock(&self.double)
+    }
+
     /// Reads the settings from the environment. `parts` selects benchmarks; an empty list selects
     /// all.
     pub fn from_env(parts: Vec<String>) -> anyhow::Result<Self> {

@@ -49,7 +49,7 @@ const FIGURES: [(&str, &str, f64); 5] = [
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
-        let mut cluster = Cluster::bootstrapped("bench-load", &settings.double, &ALL)?;
+        let mut cluster = Cluster::bootstrapped("bench-load", settings.backend(), &ALL)?;
         let pki = cluster.node(ALL[0])?.path("/etc/kubernetes/pki/etcd")?;
         ours.push(measure_under_load(
             &cluster.home().join("kubeconfig"),

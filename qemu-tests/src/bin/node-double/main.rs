@@ -1,9 +1,8 @@
 //! Mocks the system around the agent on a namespace node: PID 1, systemd and logind on a private
 //! D-Bus, and a kubelet that runs static pods as processes. It runs in the namespaces that
-//! `netns/root.sh` creates. It also provides the cluster's mock load balancer.
+//! `netns/root.sh` creates.
 
 mod agent;
-mod balance;
 mod bus;
 mod clock;
 mod containers;
@@ -54,10 +53,7 @@ fn run() -> anyhow::Result<ExitCode> {
         .context("start the runtime")?;
     match args[..] {
         ["system"] => runtime.block_on(bus::run()),
-        ["balance", at, ports, to] => runtime.block_on(balance::run(at, ports, to)),
-        _ => bail!(
-            "usage: node-double init | system | balance ADDRESS PORTS ADDRESSES | ahead SECONDS PROGRAM..."
-        ),
+        _ => bail!("usage: node-double init | system | ahead SECONDS PROGRAM..."),
     }
 }
 

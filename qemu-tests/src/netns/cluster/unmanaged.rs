@@ -2,19 +2,24 @@
 
 use anyhow::Context;
 
-use super::{Cluster, Net, Node, NodeBinaries, TestDir, address};
+use super::{Backend, Cluster, Net, Node, NodeBinaries, TestDir, address};
 
 impl Cluster {
     /// Creates powered-off machines without configs, and a load balancer without enabled backends.
-    pub fn without_configs(test_name: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
-        let shop = TestDir::new(test_name)?;
+    pub fn without_configs(
+        test_name: &str,
+        backend: Backend<'_>,
+        names: &[&str],
+    ) -> anyhow::Result<Self> {
+        let (shop, programs) = (TestDir::new(test_name)?, NodeBinaries::from_env(backend)?);
         let nodes = names.iter().enumerate();
-        let nodes = nodes.map(|(index, name)| Node::new(shop.path(), name, &address(index), b""));
+        let nodes = nodes
+            .map(|(index, name)| Node::new(&programs, shop.path(), (name, &address(index)), b""));
         let cluster = Self {
             nodes: nodes.collect::<Result<_, _>>()?,
             balancer: None,
             documents: shop.path().join("demo"),
-            programs: NodeBinaries::from_env(double)?,
+            programs,
             shop,
             net: Net::new()?,
         };

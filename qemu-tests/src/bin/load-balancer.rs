@@ -55,7 +55,12 @@ impl Server {
     }
 }
 
-pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::process::ExitCode> {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> anyhow::Result<()> {
+    let args: Vec<String> = std::env::args().collect();
+    let [_, at, ports, to] = &args[..] else {
+        anyhow::bail!("usage: load-balancer ADDRESS PORT,... ADDRESS,...");
+    };
     let at: IpAddr = at.parse().context("invalid listen address")?;
     let to = to.split(',').map(|ip| ip.parse().map(Server::new));
     let to: Arc<[Server]> = to.collect::<Result<_, _>>().context("addresses")?;
@@ -74,7 +79,7 @@ pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::
     for task in tasks {
         task.await??;
     }
-    Ok(std::process::ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Reads the commands `enable ADDRESS` and `disable ADDRESS` from standard input.

@@ -5,13 +5,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
-
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
 #[test]
 fn two_rotations_with_leftover_next_secrets_give_three_sets_of_cas() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("netns-rotation-twice", DOUBLE, &["cp1"])?;
+    let mut cluster = Cluster::with_virtual_ip("container-rotation-twice", Containers, &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 240)?;
@@ -68,10 +67,15 @@ fn abort_and_repeat_forget_pass(cluster: &mut Cluster, dir: &str) -> anyhow::Res
 }
 
 fn refuse_rotation_with_a_misplaced_pod(cluster: &mut Cluster, dir: &str) -> anyhow::Result<()> {
-    let spec = r#"{"spec":{"nodeName":"cp1","nodeSelector":{"rack":"gone"}}}"#;
+    let spec = r#"{"spec":{"nodeName":"cp1","nodeSelector":{"rack":"a"}}}"#;
+    cluster.until_kubectl("label node cp1 rack=a")?;
+    // The kubelet admits the pod only after it has seen the label.
+    std::thread::sleep(std::time::Duration::from_secs(5));
     cluster.until_kubectl(&format!(
-        "run web --image=none --labels=played=yes --overrides={spec}"
+        "run web --image=localhost/machined/embedded:1 --overrides={spec} --command /pause"
     ))?;
+    cluster.until_kubectl("wait --for=condition=Ready pod/web --timeout=5s")?;
+    cluster.until_kubectl("label node cp1 rack-")?;
     cluster.until(120, "the dry run to name the pod", |this, deadline| {
         let output = this.machinectl_quietly(&["rotate", "start", dir, "--dry-run"], deadline)?;
         ensure!(

@@ -4,21 +4,21 @@
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn encryption_key_rotation_keeps_secrets_readable_on_all_control_planes() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-keys", DOUBLE, &ALL)?;
-    settled(&mut cluster)?;
+    let cluster = Cluster::bootstrapped("container-keys", Containers, &ALL)?;
+    cluster.until_settled(&ALL)?;
     check_secrets_readable_everywhere(&cluster, "before")?;
     for step in ["learned", "used"] {
         rotate(&cluster, &[])?;
         let result = apply(&cluster)?;
         ensure!(result.code == 0, "{}", result.stderr);
-        settled(&mut cluster)?;
+        cluster.until_settled(&ALL)?;
         check_secrets_readable_everywhere(&cluster, step)?;
     }
 
@@ -40,7 +40,7 @@ fn encryption_key_rotation_keeps_secrets_readable_on_all_control_planes() -> any
     kubectl(&cluster, &["replace", "-f", &file.display().to_string()])?;
     let result = apply(&cluster)?;
     ensure!(result.code == 0, "{}", result.stderr);
-    settled(&mut cluster)?;
+    cluster.until_settled(&ALL)?;
     check_secrets_readable_everywhere(&cluster, "after")?;
     cluster.done();
     Ok(())
@@ -62,15 +62,6 @@ fn apply(cluster: &Cluster) -> anyhow::Result<qemu_tests::CommandOutput> {
     }
     let args: Vec<_> = args.iter().map(String::as_str).collect();
     cluster.machinectl_output(&args, 60)
-}
-
-fn settled(cluster: &mut Cluster) -> anyhow::Result<()> {
-    for name in ALL {
-        let at = cluster.node_argument(name)?;
-        let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
-        cluster.machinectl(&settled, 300)?;
-    }
-    Ok(())
 }
 
 fn kubectl(cluster: &Cluster, args: &[&str]) -> anyhow::Result<String> {

@@ -5,14 +5,14 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::ensure;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn three_control_planes_form_a_cluster_after_one_bootstrap() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("netns-three", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::new("container-three", Containers, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     let started = Instant::now();
@@ -20,11 +20,7 @@ fn three_control_planes_form_a_cluster_after_one_bootstrap() -> anyhow::Result<(
     let one = started.elapsed();
     cluster.until_joined(&ALL, 180)?;
     let three = started.elapsed();
-    for name in ALL {
-        let at = cluster.node_argument(name)?;
-        let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
-        cluster.machinectl(&settled, 120)?;
-    }
+    cluster.until_settled(&ALL)?;
     eprintln!(
         "one control plane was ready after {:.1} s, three after {:.1} s",
         one.as_secs_f64(),

@@ -1,16 +1,15 @@
 //! Tests a rollout to a control plane and a worker, in which the only possible rollout leader has
-//! to reboot itself. The A/B slots are mocked here; `long_rollout.rs` uses real ones.
+//! to reboot itself.
 
 use anyhow::ensure;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 2] = ["cp1", "w1"];
 
 #[test]
 fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("netns-rollout", DOUBLE, &["cp1"], &["w1"])?;
-    cluster.with_slots(&ALL)?;
+    let mut cluster = Cluster::with_workers("container-rollout", Containers, &["cp1"], &["w1"])?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
@@ -18,7 +17,7 @@ fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<
 
     let (untrusted, release) = (
         cluster.release("1.0.1", "stranger")?,
-        cluster.release("1.1.0", "owner")?,
+        qemu_tests::release("0.0.1")?,
     );
     for (args, code, expected) in [
         (&["status"][..], 1, "has never had a rollout"),
@@ -36,7 +35,7 @@ fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<
         (
             &["start", &release, "--dry-run"],
             0,
-            "version 1.1.0 passed the rollout's preflight checks",
+            "version 0.0.1 passed the rollout's preflight checks",
         ),
         (
             &[
@@ -89,31 +88,41 @@ fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<
             "{args:?}"
         );
         ensure!(
-            !cluster.has_cached_release("cp1"),
+            !cluster
+                .node("cp1")?
+                .path("/var/lib/machined/rollout/manifest.json")?
+                .exists(),
             "{args:?} left a cached release behind"
         );
     }
 
-    cluster.set_other_version_boots("w1", false)?;
     cluster.machinectl(&["rollout", "start", &release], 60)?;
     cluster.complete_reboot("cp1", 180)?;
-    cluster.complete_reboot("w1", 180)?;
-    cluster.until_rollout(
-        "1 of 2 machines done; stopped: w1: the machine rolled back to version 1.0.0: the new version failed to boot",
+    // The worker's three attempts to boot the new version end before its agent starts.
+    cluster.complete_reboot("w1", 400)?;
+    for _ in 0..3 {
+        cluster.cut_power("w1")?;
+        cluster.power_on(&["w1"])?;
+    }
+    let status = cluster.until_rollout(
+        "1 of 2 machines done; stopped: w1: the machine rolled back",
         120,
     )?;
+    ensure!(
+        status.contains("the new version failed to boot"),
+        "{status}"
+    );
     let status = cluster.machinectl(&["status"], 60)?;
     ensure!(
         status.contains("next: skip the failed workers with machinectl rollout resume"),
         "{status}"
     );
 
-    cluster.set_other_version_boots("w1", true)?;
     cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
     cluster.complete_reboot("w1", 180)?;
     let done = cluster.machinectl(&["rollout", "status", "--wait"], 180)?;
     ensure!(
-        done.ends_with("rollout of 1.1.0: 2 of 2 machines done; done\n"),
+        done.ends_with("rollout of 0.0.1: 2 of 2 machines done; done\n"),
         "{done}"
     );
     check_forged_record_is_ignored(&mut cluster)?;

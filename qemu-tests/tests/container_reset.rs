@@ -1,12 +1,11 @@
 //! Tests that an operation survives an agent restart and can be cancelled, and that resetting a
-//! control plane removes its etcd member and its Node. The disk wipe is mocked here;
-//! `long_reset.rs` tests the real one.
+//! control plane removes its etcd member and its Node.
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 /// A pod on cp1 whose PodDisruptionBudget blocks eviction.
@@ -14,7 +13,9 @@ const UNEVICTABLE_POD: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: db-1, labels: {app: db}}
-spec: {nodeName: cp1, terminationGracePeriodSeconds: 0, containers: [{name: main, image: none}]}
+spec:
+  nodeName: cp1
+  containers: [{name: main, image: 'localhost/machined/embedded:1', command: [/pause]}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -35,7 +36,7 @@ fn kubectl(cluster: &Cluster, command: &str) -> anyhow::Result<String> {
 
 #[test]
 fn pending_reboot_survives_agent_restart_and_reset_removes_member_and_node() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-reset", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-reset", Containers, &ALL)?;
     let (at, manifest) = (
         cluster.node_argument("cp1")?,
         cluster.home().join("held.yaml"),
@@ -43,11 +44,7 @@ fn pending_reboot_survives_agent_restart_and_reset_removes_member_and_node() -> 
     qemu_tests::put(&manifest, UNEVICTABLE_POD)?;
     cluster.until(120, "the unevictable pod to be created", |this, _| {
         kubectl(this, &format!("apply -f {}", manifest.display()))?;
-        kubectl(
-            this,
-            r#"patch pod db-1 --subresource=status -p {"status":{"phase":"Running"}}"#,
-        )
-        .map(drop)
+        kubectl(this, "wait --for=condition=Ready pod/db-1 --timeout=5s").map(drop)
     })?;
     cluster.until(180, "cp1 to accept the reboot request", |this, _| {
         this.machinectl(&["reboot", "-n", &at], 60).map(drop)
@@ -65,7 +62,7 @@ fn pending_reboot_survives_agent_restart_and_reset_removes_member_and_node() -> 
         Ok(())
     };
     cluster.until(60, "the blocked eviction to be reported", is_draining)?;
-    cluster.node("cp1")?.kill("machined.service")?;
+    cluster.node("cp1")?.restart_by_kill("machined.service")?;
     cluster.until(
         60,
         "the restarted agent to continue the drain",
@@ -92,12 +89,10 @@ fn pending_reboot_survives_agent_restart_and_reset_removes_member_and_node() -> 
     // Reset the machine that bootstrapped the cluster, which has no other members in its stored
     // membership.
     cluster.machinectl(&["reset", "-n", &at, "--yes"], 300)?;
-    cluster.wait_until_down_for_reboot("cp1", 60)?;
+    cluster.complete_reboot("cp1", 60)?;
     cluster.until_joined(&ALL[1..], 120)?;
     let nodes = kubectl(&cluster, "get nodes -o name")?;
     ensure!(!nodes.contains("cp1"), "{nodes}");
-    cluster.node("cp1")?.wipe_disk()?;
-    cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.until_joined(&ALL, 300)?;
     cluster.done();

@@ -3,9 +3,9 @@
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::{Cluster, LocalEtcdctl};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 const KEY: &str = "/story/partition";
 
@@ -14,7 +14,7 @@ const TRIES: u32 = 3;
 
 #[test]
 fn partitioned_etcd_leader_accepts_no_writes_and_catches_up_afterwards() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-partition", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-partition", Containers, &ALL)?;
     let mut found = None;
     // An election can happen between any two requests.
     cluster.until(
@@ -90,11 +90,7 @@ fn partitioned_etcd_leader_accepts_no_writes_and_catches_up_afterwards() -> anyh
         },
     )?;
     cluster.until_joined(&ALL, 180)?;
-    for name in ALL {
-        let at = cluster.node_argument(name)?;
-        let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
-        cluster.machinectl(&settled, 180)?;
-    }
+    cluster.until_settled(&ALL)?;
     cluster.done();
     Ok(())
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 use qemu_tests::Deadline;
 use qemu_tests::Random;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 /// The number of faults injected in each run.
@@ -41,7 +41,7 @@ fn joins_survive_kills_and_power_cuts() -> anyhow::Result<()> {
 
 fn run(seed: u64) -> anyhow::Result<()> {
     let mut random = Random(seed);
-    let mut cluster = Cluster::new("netns-kills", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::new("container-kills", Containers, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     let at = cluster.node_argument("cp1")?;
@@ -64,11 +64,7 @@ fn run(seed: u64) -> anyhow::Result<()> {
         this.fetch_kubeconfig("cp1")
     })?;
     cluster.until_joined(&ALL, 300)?;
-    for name in ALL {
-        let at = cluster.node_argument(name)?;
-        let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
-        cluster.machinectl(&settled, 180)?;
-    }
+    cluster.until_settled(&ALL)?;
     check_same_members(&mut cluster)?;
     cluster.done();
     Ok(())

@@ -4,10 +4,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::put;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 const BURSTS: usize = 6;
@@ -22,7 +22,7 @@ const BUSY_THREADS_PER_CPU: usize = 4;
 
 #[test]
 fn virtual_ip_stays_put_under_bursts_of_cpu_and_api_load() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("netns-endpoint-load", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::with_virtual_ip("container-endpoint-load", Containers, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
@@ -63,10 +63,7 @@ fn create_config_maps(cluster: &mut Cluster) -> anyhow::Result<()> {
 fn takeovers(cluster: &mut Cluster) -> anyhow::Result<usize> {
     let mut count = 0;
     for name in ALL {
-        let log = cluster
-            .node(name)?
-            .path("/var/log/keepalived.service.log")?;
-        let log = std::fs::read_to_string(log).context("read keepalived's log")?;
+        let log = cluster.node(name)?.journal("keepalived")?;
         count += log.matches("Entering MASTER STATE").count();
     }
     Ok(count)

@@ -1,12 +1,11 @@
 //! Tests `machinectl diff` and `machinectl apply` through a cluster's life, with the real `sops`
-//! and `age`. The A/B slots and the disk wipe are mocked.
+//! and `age`.
 
 use anyhow::{Context, ensure};
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::{Repository, SecretsFormat, put};
 use serde_json::{Value, json};
-
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
 const CLUSTER_FILE: &str = "\
 apiVersion: machined/v1
@@ -31,7 +30,7 @@ const W2: &str = "  w2: {role: worker, address: 192.0.2.16}\n";
 /// Bootstraps three control planes and a worker with one command. cp4 and w2 stay powered off.
 fn bootstrapped(test_name: &str) -> anyhow::Result<(Cluster, Repository)> {
     let control_planes = ["cp1", "cp2", "cp3", "cp4"];
-    let mut cluster = Cluster::with_workers(test_name, DOUBLE, &control_planes, &["w1", "w2"])?;
+    let mut cluster = Cluster::with_workers(test_name, Containers, &control_planes, &["w1", "w2"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
@@ -101,7 +100,7 @@ fn replace_disk(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
 #[test]
 fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyhow::Result<()> {
     const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
-    let (mut cluster, mut repo) = bootstrapped("netns-cluster-file-edits")?;
+    let (mut cluster, mut repo) = bootstrapped("container-cluster-file-edits")?;
     contains(
         &repo.expect("apply --bootstrap --yes", 0, 120)?,
         "No changes",
@@ -221,14 +220,14 @@ fn check_support_archive_hides_encrypted_fields(
 #[test]
 fn machines_are_added_replaced_and_removed_only_as_the_file_and_flags_allow() -> anyhow::Result<()>
 {
-    let (mut cluster, repo) = bootstrapped("netns-cluster-file-machines")?;
+    let (mut cluster, repo) = bootstrapped("container-cluster-file-machines")?;
     repo.edit("machines:\n", &format!("machines:\n{W2}"))?;
     contains(
         &repo.expect("apply --yes --wait-for-machines 1s", 4, 120)?,
         "skipped 1 machine",
     )?;
     // Without a bundle, w2 shows an enrolment code on its console.
-    std::fs::remove_file(cluster.home().join("w2/credentials/machined.enrolment"))?;
+    cluster.set_enrolment_bundle("w2", "")?;
     std::os::unix::fs::symlink(
         cluster.home().join("w2/console.log"),
         repo.path("../w2.log"),
@@ -298,22 +297,12 @@ fn machines_are_added_replaced_and_removed_only_as_the_file_and_flags_allow() ->
 
 /// Starts `apply` once for each marker and kills it when it prints that marker. Then runs the same
 /// command to its end.
-fn apply_with_kills(
-    cluster: &mut Cluster,
-    repo: &Repository,
-    markers: &[&str],
-    completes_reboots: bool,
-) -> anyhow::Result<()> {
+fn apply_with_kills(repo: &Repository, markers: &[&str]) -> anyhow::Result<()> {
     for marker in markers.iter().map(Some).chain([None]) {
         let output = repo.run_while(
             "apply --bootstrap --yes --wait-for-machines 2m",
             900,
-            |stderr| {
-                if completes_reboots {
-                    cluster.complete_pending_reboots()?;
-                }
-                Ok(marker.is_none_or(|marker| !stderr.contains(marker)))
-            },
+            |stderr| Ok(marker.is_none_or(|marker| !stderr.contains(marker))),
         )?;
         let expected = if marker.is_some() { -1 } else { 0 };
         ensure!(
@@ -328,13 +317,16 @@ fn apply_with_kills(
 #[test]
 fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
     let all = ["cp1", "w1", "w2"];
-    let mut cluster =
-        Cluster::with_workers("netns-cluster-file-kills", DOUBLE, &all[..1], &all[1..])?;
-    cluster.with_slots(&all)?;
+    let mut cluster = Cluster::with_workers(
+        "container-cluster-file-kills",
+        Containers,
+        &all[..1],
+        &all[1..],
+    )?;
     let repo = cluster.repository_from_configs()?;
     cluster.power_on(&all)?;
     let markers = ["==> cp1: enrol", "==> cp1: bootstrap", "==> w2: enrol"];
-    apply_with_kills(&mut cluster, &repo, &markers, false)?;
+    apply_with_kills(&repo, &markers)?;
     cluster.fetch_kubeconfig("cp1")?;
     ensure_ready(&mut cluster, "cp1 w1 w2")?;
 
@@ -342,39 +334,24 @@ fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
         "\n  machine:\n",
         "\n  machine:\n    kubelet: {nodeLabels: {edited: once}}\n",
     )?;
-    apply_with_kills(
-        &mut cluster,
-        &repo,
-        &["==> cp1: update", "==> w1: update"],
-        false,
-    )?;
+    apply_with_kills(&repo, &["==> cp1: update", "==> w1: update"])?;
     ensure!(generations(&repo)? == json!([2, 2, 2]));
 
     let release = format!(
-        "release: {{version: 1.1.0, file: '{}'}}",
-        cluster.release("1.1.0", "owner")?
+        "release: {{version: 0.0.1, file: '{}'}}",
+        qemu_tests::release("0.0.1")?
     );
     repo.edit(
         "\nconfig:\n",
         &format!("\n{release}\nrollout: {{maxUnavailable: 2}}\nconfig:\n"),
     )?;
-    apply_with_kills(
-        &mut cluster,
-        &repo,
-        &["rollout started", "w1: upgrading"],
-        true,
-    )?;
-    ensure!(column(&repo.diff()?, "version") == json!(["1.1.0", "1.1.0", "1.1.0"]));
+    apply_with_kills(&repo, &["rollout started", "w1: upgrading"])?;
+    ensure!(column(&repo.diff()?, "version") == json!(["0.0.1", "0.0.1", "0.0.1"]));
 
     cluster.cut_power("w1")?;
     repo.edit("  w1:\n", "  w1:\n    state: gone\n")?;
     repo.edit("  w2:\n", "  w2:\n    state: removed\n")?;
-    apply_with_kills(
-        &mut cluster,
-        &repo,
-        &["==> w1: delete", "w2: operation"],
-        false,
-    )?;
+    apply_with_kills(&repo, &["==> w1: delete", "w2: operation"])?;
     cluster.wait_until_down_for_reboot("w2", 60)?;
     ensure_ready(&mut cluster, "cp1")?;
     repo.ensure_no_secret_leaked()?;
@@ -385,7 +362,7 @@ fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
 #[test]
 fn one_confirmed_apply_bootstraps_dedicated_etcd_and_a_control_plane() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::with_dedicated_etcd("netns-cluster-file-etcd", DOUBLE, &["e1"], &["cp1"])?;
+        Cluster::with_dedicated_etcd("container-cluster-file-etcd", Containers, &["e1"], &["cp1"])?;
     let repo = cluster.repository_from_configs()?;
     cluster.power_on(&["e1", "cp1"])?;
     let (code, shown) = repo.answer_prompt("apply --bootstrap", "no")?;
@@ -405,7 +382,8 @@ fn one_confirmed_apply_bootstraps_dedicated_etcd_and_a_control_plane() -> anyhow
 
 #[test]
 fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("netns-cluster-file-ca", DOUBLE, &["cp1"], &["w1"])?;
+    let mut cluster =
+        Cluster::with_workers("container-cluster-file-ca", Containers, &["cp1"], &["w1"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
@@ -453,7 +431,7 @@ fn closed_gate_holds_a_reboot_until_it_opens() -> anyhow::Result<()> {
     const SAN: &str = "certSANs: [old.example], ";
     const ROLLOUT: &str =
         "rollout: {waitFor: ['configmaps/storage -n default .data.state=healthy']}\n";
-    let mut cluster = Cluster::new("netns-cluster-file-gate", DOUBLE, &["cp1"])?;
+    let mut cluster = Cluster::new("container-cluster-file-gate", Containers, &["cp1"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     let (only_cp1, _) = text.split_once("  cp2:").context("the file lacks cp2")?;
@@ -480,7 +458,7 @@ fn closed_gate_holds_a_reboot_until_it_opens() -> anyhow::Result<()> {
             )?;
             is_open = true;
         }
-        cluster.complete_pending_reboots().map(|()| true)
+        Ok(true)
     })?;
     ensure!(is_open && output.code == 0, "{}", output.stderr);
     contains(&output.stderr, "reboot: requested")?;

@@ -1,10 +1,10 @@
 //! Tests the Helm charts of a cluster file with the real `helm`, `sops` and kube-apiserver.
 
 use anyhow::ensure;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::{Repository, SecretsFormat, put};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const CHART: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../agent/machinectl/tests/charts/demo"
@@ -29,7 +29,7 @@ const SETTINGS: &str =
     "-n apps get configmap settings --ignore-not-found -o jsonpath={.data.host},{.data.token}";
 
 fn bootstrapped(test_name: &str) -> anyhow::Result<(Cluster, Repository)> {
-    let mut cluster = Cluster::new(test_name, DOUBLE, &["cp1", "cp2"])?;
+    let mut cluster = Cluster::new(test_name, Containers, &["cp1", "cp2"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
@@ -50,7 +50,7 @@ fn contains(text: &str, expected: &str) -> anyhow::Result<()> {
 
 #[test]
 fn chart_keeps_its_generated_values_until_it_is_removed() -> anyhow::Result<()> {
-    let (mut cluster, repo) = bootstrapped("netns-charts-changes")?;
+    let (mut cluster, repo) = bootstrapped("container-charts-changes")?;
     let secrets = cluster.until_kubectl(SECRETS)?;
     repo.edit("host: first", "host: second")?;
     repo.write_sops_file("values.sops.yaml", "token: xyz")?;
@@ -90,7 +90,7 @@ fn chart_keeps_its_generated_values_until_it_is_removed() -> anyhow::Result<()> 
 
 #[test]
 fn released_chart_is_adopted_by_helm_and_left_alone() -> anyhow::Result<()> {
-    let (mut cluster, repo) = bootstrapped("netns-charts-handover")?;
+    let (mut cluster, repo) = bootstrapped("container-charts-handover")?;
     repo.edit("charts:", "x-charts:")?;
     contains(&repo.expect("apply --yes", 3, 120)?, "state: released")?;
     repo.edit("x-charts:", "charts:")?;

@@ -6,16 +6,17 @@
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ETCD: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
 const CONTROL_PLANES: [&str; 2] = ["cp1", "cp2"];
 const ALL: [&str; 5] = ["etcd1", "etcd2", "etcd3", "cp1", "cp2"];
 
 #[test]
 fn cluster_with_dedicated_etcd_machines_survives_member_loss_and_reboots() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_dedicated_etcd("netns-role", DOUBLE, &ETCD, &CONTROL_PLANES)?;
+    let mut cluster =
+        Cluster::with_dedicated_etcd("container-role", Containers, &ETCD, &CONTROL_PLANES)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     bootstrap_etcd_then_kubernetes(&mut cluster)?;
@@ -59,7 +60,7 @@ fn cluster_with_dedicated_etcd_machines_survives_member_loss_and_reboots() -> an
     cluster.power_on(&ALL)?;
     cluster.until_voters(&ETCD, 180)?;
     until_served(&mut cluster, 180)?;
-    settled(&cluster, &ALL)?;
+    cluster.until_settled(&ALL)?;
     let all: Vec<_> = ALL
         .iter()
         .map(|name| cluster.node_argument(name))
@@ -74,18 +75,10 @@ fn cluster_with_dedicated_etcd_machines_survives_member_loss_and_reboots() -> an
     Ok(())
 }
 
-fn settled(cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
-    for name in names {
-        let at = cluster.node_argument(name)?;
-        cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 180)?;
-    }
-    Ok(())
-}
-
 /// Checks that while one etcd machine reboots, a reboot of another is rejected until the first is
 /// healthy again.
 fn check_reboots_are_serialized(cluster: &mut Cluster) -> anyhow::Result<()> {
-    settled(cluster, &ETCD)?;
+    cluster.until_settled(&ETCD)?;
     let (second, third) = (
         cluster.node_argument("etcd2")?,
         cluster.node_argument("etcd3")?,
@@ -103,7 +96,7 @@ fn check_reboots_are_serialized(cluster: &mut Cluster) -> anyhow::Result<()> {
     })?;
     cluster.complete_reboot("etcd3", 120)?;
     cluster.until_voters(&ETCD, 180)?;
-    settled(cluster, &ETCD)
+    cluster.until_settled(&ETCD)
 }
 
 /// Bootstraps etcd, then Kubernetes. A control plane that is bootstrapped too early waits for etcd,
@@ -128,7 +121,7 @@ fn bootstrap_etcd_then_kubernetes(cluster: &mut Cluster) -> anyhow::Result<()> {
     let again = cluster.machinectl_output(&["bootstrap", "-n", &second], 60)?;
     ensure!(again.code != 0, "a second etcd bootstrap was accepted");
     cluster.until_voters(&ETCD, 180)?;
-    settled(cluster, &CONTROL_PLANES)?;
+    cluster.until_settled(&CONTROL_PLANES)?;
     cluster.fetch_kubeconfig("cp2")?;
     until_served(cluster, 60)?;
 

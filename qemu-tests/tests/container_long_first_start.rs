@@ -1,35 +1,34 @@
 //! Tests that a bootstrap finishes although etcd was interrupted after it had created its
 //! write-ahead log, and before it wrote the first entry.
 
-use std::io::Write;
-
 use anyhow::ensure;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const LOG_NAME: &str = "0000000000000000-0000000000000000.wal";
 const EMPTY_LOG: &[u8] = include_bytes!("../../agent/node/src/etcd/empty.wal");
 
 fn bootstrap_from_empty_log(run_as: &str, cut_power: bool) -> anyhow::Result<()> {
-    let mut cluster = Cluster::new(&format!("netns-log-{run_as}"), DOUBLE, &["cp1"])?;
-    cluster.with_slots(&["cp1"])?;
+    let mut cluster = Cluster::new(&format!("container-log-{run_as}"), Containers, &["cp1"])?;
     cluster.add_to_configs("cluster", &format!("  etcd: {{runAs: {run_as}}}\n"))?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
 
     // The real gap is too short to hit, so etcd fails until the test has put the log in place.
-    cluster.set_failing_binary("cp1", "/usr/bin/etcd")?;
+    let node = cluster.node("cp1")?;
+    node.sh("mount --bind /usr/bin/false /usr/bin/etcd", 30)?;
     let at = cluster.node_argument("cp1")?;
     cluster.machinectl(&["bootstrap", "-n", &at], 60)?;
-    let log = cluster.node("cp1")?.path("/var/lib/etcd/member/wal")?;
-    std::fs::create_dir_all(&log)?;
-    std::fs::File::create(log.join("0000000000000000-0000000000000000.wal"))?
-        .write_all(EMPTY_LOG)?;
+    let write_log = format!(
+        "cd /var/lib/etcd; mkdir -p member/wal; echo {} | base64 -d >member/wal/{LOG_NAME}; sync -f .",
+        data_encoding::BASE64.encode(EMPTY_LOG)
+    );
+    cluster.node("cp1")?.sh(&write_log, 30)?;
     if cut_power {
         cluster.cut_power("cp1")?;
-    }
-    cluster.set_failing_binary("cp1", "")?;
-    if cut_power {
         cluster.power_on(&["cp1"])?;
+    } else {
+        cluster.node("cp1")?.sh("umount -l /usr/bin/etcd", 30)?;
     }
 
     cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 300)?;

@@ -3,15 +3,15 @@
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn etcd_members_run_as_systemd_units_can_join_crash_leave_and_rejoin() -> anyhow::Result<()> {
     let as_units = ["--etcd-run-as", "unit"];
-    let mut cluster = Cluster::with_gen_config_args("netns-unit", DOUBLE, &ALL, &as_units)?;
+    let mut cluster = Cluster::with_gen_config_args("container-unit", Containers, &ALL, &as_units)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
@@ -26,10 +26,7 @@ fn etcd_members_run_as_systemd_units_can_join_crash_leave_and_rejoin() -> anyhow
         );
     }
 
-    cluster.node("cp2")?.kill("etcd.service")?;
-    cluster
-        .node("cp2")?
-        .console("node: etcd.service ended", 10)?;
+    cluster.node("cp2")?.restart_by_kill("etcd.service")?;
     cluster.until_joined(&ALL, 120)?;
     cluster.cut_power("cp3")?;
     cluster.power_on(&["cp3"])?;

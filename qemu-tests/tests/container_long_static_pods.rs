@@ -2,13 +2,12 @@
 //! server since its start and therefore deletes no pod.
 
 use anyhow::ensure;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
-
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
 #[test]
 fn bad_flag_is_reverted_after_a_power_cut_and_an_agent_kill() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-bad-flag", DOUBLE, &["cp1"])?;
+    let mut cluster = Cluster::bootstrapped("container-bad-flag", Containers, &["cp1"])?;
     let at = cluster.node_argument("cp1")?;
     let flag = "\ncluster:\n  apiServer: {extraArgs: {tls-min-version: TLS1.3}}\n";
     let config = cluster.edit_config("cp1", "\ncluster:\n", flag)?;
@@ -42,14 +41,17 @@ fn bad_flag_is_reverted_after_a_power_cut_and_an_agent_kill() -> anyhow::Result<
 /// The outdated etcd keeps running here, so a kubelet restart alone would not help.
 #[test]
 fn etcd_is_recovered_on_a_control_plane_that_booted_without_quorum() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-recover-after-boot", DOUBLE, &["cp1", "cp2"])?;
+    let mut cluster =
+        Cluster::bootstrapped("container-recover-after-boot", Containers, &["cp1", "cp2"])?;
     let at = cluster.node_argument("cp1")?;
     cluster.cut_power("cp2")?;
     cluster.cut_power("cp1")?;
     cluster.power_on(&["cp1"])?;
-    cluster
-        .node("cp1")?
-        .console("node: starting pod etcd", 120)?;
+    cluster.until(120, "etcd to start", |this, _| {
+        this.node("cp1")?
+            .sh("grep -qx etcd /proc/[0-9]*/comm", 30)
+            .map(drop)
+    })?;
     cluster.until(180, "the recovery request to be accepted", |this, _| {
         let recover = ["etcd", "recover", "--from-data", "--force", "-n", &at];
         this.machinectl(&recover, 600).map(drop)
@@ -66,7 +68,8 @@ fn etcd_is_recovered_on_a_control_plane_that_booted_without_quorum() -> anyhow::
 /// The other control plane does not help, because cp1's kubelet uses the local API server.
 #[test]
 fn tried_config_is_reverted_while_the_local_api_server_hangs() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-try-api-server", DOUBLE, &["cp1", "cp2"])?;
+    let mut cluster =
+        Cluster::bootstrapped("container-try-api-server", Containers, &["cp1", "cp2"])?;
     let at = cluster.node_argument("cp1")?;
     let flag = "\ncluster:\n  apiServer: {extraArgs: {v: '1'}}\n";
     let config = cluster.edit_config("cp1", "\ncluster:\n", flag)?;

@@ -5,15 +5,15 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::{Cluster, Load, Net};
 use qemu_tests::{CommandOutput, Deadline, run_quietly};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn control_plane_reboots_in_turn_lose_no_api_requests() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-rolling", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-rolling", Containers, &ALL)?;
     for name in ALL {
         let at = cluster.node_argument(name)?;
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
@@ -47,16 +47,8 @@ fn control_plane_reboots_in_turn_lose_no_api_requests() -> anyhow::Result<()> {
 
 #[test]
 fn concurrent_reboot_requests_reboot_one_control_plane_at_a_time() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-at-once", DOUBLE, &ALL)?;
-    let settled = |cluster: &Cluster| -> anyhow::Result<()> {
-        for name in ALL {
-            let at = cluster.node_argument(name)?;
-            let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
-            cluster.machinectl(&settled, 180)?;
-        }
-        Ok(())
-    };
-    settled(&cluster)?;
+    let mut cluster = Cluster::bootstrapped("container-at-once", Containers, &ALL)?;
+    cluster.until_settled(&ALL)?;
     let mut remaining = ALL.to_vec();
     let mut lock_rejections = 0;
     while !remaining.is_empty() {
@@ -93,7 +85,7 @@ fn concurrent_reboot_requests_reboot_one_control_plane_at_a_time() -> anyhow::Re
     cluster.until_joined(&ALL, 300)?;
     // The last machine must release the maintenance lock. A machine that still holds it is not
     // settled.
-    settled(&cluster)?;
+    cluster.until_settled(&ALL)?;
     cluster.done();
     Ok(())
 }
@@ -134,7 +126,7 @@ fn request_reboots_concurrently<'a>(
 
 #[test]
 fn an_api_server_ends_before_its_etcd_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("netns-etcd-restart", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-etcd-restart", Containers, &ALL)?;
     let at = cluster.node_argument("cp2")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 180)?;

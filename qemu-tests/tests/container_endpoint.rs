@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::{Cluster, Net, VIRTUAL_IP};
 
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn virtual_ip_fails_over_to_a_machine_with_a_ready_api_server() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("netns-endpoint", DOUBLE, &ALL)?;
+    let mut cluster = Cluster::with_virtual_ip("container-endpoint", Containers, &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
@@ -65,10 +65,7 @@ fn virtual_ip_fails_over_to_a_machine_with_a_ready_api_server() -> anyhow::Resul
 
 /// How often this machine's keepalived has withdrawn because its API server was not ready.
 fn fault_count(cluster: &mut Cluster, name: &str) -> anyhow::Result<usize> {
-    let log = cluster
-        .node(name)?
-        .path("/var/log/keepalived.service.log")?;
-    let log = std::fs::read_to_string(log).context("read keepalived's log")?;
+    let log = cluster.node(name)?.journal("keepalived")?;
     Ok(log.matches("Entering FAULT STATE").count())
 }
 
@@ -101,11 +98,7 @@ fn wait_for_failover(cluster: &mut Cluster, from: &str) -> anyhow::Result<String
 
 fn until_ready(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.until_joined(&ALL, 180)?;
-    for name in ALL {
-        let at = cluster.node_argument(name)?;
-        let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
-        cluster.machinectl(&settled, 180)?;
-    }
+    cluster.until_settled(&ALL)?;
     Ok(())
 }
 

@@ -1,14 +1,12 @@
-//! Tests that a machine simulated with Linux namespaces bootstraps a single-node cluster and
-//! recovers from a power cut. This is also the basic check of the simulation itself.
+//! Tests that one machine bootstraps a cluster, and recovers from a killed agent and a power cut.
 //!
 //! It also covers a service subnet inside the pod subnet, the role label of a worker's Node, and
 //! that an add-on deleted by a user is not recreated.
 
 use anyhow::ensure;
+use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::put;
-
-const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
 const OVERLAPPING_SUBNETS: [&str; 4] = [
     "--pod-subnet",
@@ -29,22 +27,20 @@ const SUBNET_AND_ROLE: &str =
 #[test]
 fn single_node_cluster_survives_an_agent_kill_and_a_power_cut() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::with_gen_config_args("netns-one", DOUBLE, &["cp1"], &OVERLAPPING_SUBNETS)?;
+        Cluster::with_gen_config_args("container-one", Containers, &["cp1"], &OVERLAPPING_SUBNETS)?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;
     cluster.until_joined(&["cp1"], 60)?;
 
     // Spegel writes this file once, when its pod starts.
-    let spegel = cluster
-        .node("cp1")?
-        .path("/etc/containerd/certs.d/_default")?;
-    std::fs::create_dir_all(&spegel)?;
-    let spegel = spegel.join("hosts.toml");
-    put(&spegel, "[host.'http://192.0.2.21:30020']\n")?;
+    let spegel = "/etc/containerd/certs.d/_default";
+    let hosts = "[host.'http://192.0.2.21:30020']";
+    let write = format!("mkdir -p {spegel}; echo \"{hosts}\" >{spegel}/hosts.toml");
+    cluster.node("cp1")?.sh(&write, 30)?;
+    let spegel = cluster.node("cp1")?.path(spegel)?.join("hosts.toml");
 
-    cluster.node("cp1")?.kill("machined.service")?;
-    cluster.node("cp1")?.console("node: the agent ended", 10)?;
+    cluster.node("cp1")?.restart_by_kill("machined.service")?;
     let at = cluster.node_argument("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 120)?;
