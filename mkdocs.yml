@@ -38,16 +38,12 @@ nav:
   - Home: README.md
   - Get started:
       - operations/tutorial.md
-      - operations/local-clusters.md
-      - build-host.md
       - operations/concepts.md
       - operations/cluster-file.md
+      - operations/local-clusters.md
       - operations/production.md
+      - build-host.md
       - comparison.md
-      - operations/coming-from.md
-      - operations/import-kubeadm.md
-      - operations/takeover.md
-      - operations/import-takeover.md
       - terraform/guide.md
   - How-to guides:
       - Install:
@@ -67,8 +63,12 @@ nav:
           - clouds/openstack.md
           - clouds/gcp.md
           - clouds/azure.md
+      - Migrate:
+          - operations/coming-from.md
+          - operations/import-kubeadm.md
+          - operations/takeover.md
+          - operations/import-takeover.md
       - Configure:
-          - operations/configs.md
           - operations/config-patches.md
           - operations/component-settings.md
           - operations/network.md
@@ -79,15 +79,16 @@ nav:
           - operations/raid.md
           - operations/encryption.md
           - operations/tang.md
+          - operations/extensions.md
+          - operations/build-extension.md
           - operations/endpoint.md
           - operations/addons.md
           - operations/charts.md
           - operations/cilium.md
           - operations/addon-recipes.md
-          - operations/extensions.md
           - operations/nvidia.md
-          - operations/build-extension.md
           - operations/storage-extensions.md
+          - operations/configs.md
       - Upgrade:
           - operations/upgrade.md
           - operations/rollback.md
@@ -137,6 +138,7 @@ nav:
       - exit-codes.md
       - refusals.md
       - compatibility.md
+      - support-matrix.md
       - operations/conformance.md
       - operations/cis.md
       - bench.md
@@ -148,9 +150,9 @@ nav:
       - architecture/etcd.md
       - architecture/maintenance-lock.md
       - architecture/endpoint.md
-      - architecture/kubelet-serving.md
       - architecture/static-pods.md
       - architecture/takeover.md
+      - architecture/kubelet-serving.md
       - threat-model.md
       - crash-matrix.md
       - decisions/README.md
