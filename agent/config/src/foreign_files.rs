@@ -246,3 +246,6 @@ pub fn identify_foreign_document(document: &YamlNode) -> Option<(ForeignDocument
         .find(|(keys, ..)| keys.iter().any(|key| document.get(key).is_some()));
     found.and_then(|(_, message, hint)| error(message, hint))
 }
+
+/// The `kind` of a cluster file.
+pub const CLUSTER_KIND: &str = "Cluster";

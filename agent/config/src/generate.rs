@@ -20,13 +20,13 @@ use machine_pki::{PkiError, Secret, inspect_certificate};
 use crate::problem::ConfigValidationErrors;
 use crate::secrets::ClusterSecrets;
 use crate::types::Role;
-pub(crate) use config::render_machine_config_yaml;
+pub use config::render_machine_config_yaml;
 pub use encryption::{KeyRotationStep, replace_encryption_keys_in_yaml};
 pub use imported::{
     ImportedCa, ImportedInput, ImportedKeys, ImportedKeysError, generate_secrets_from_imported,
 };
 pub use patch::ConfigPatch;
-pub(crate) use patch::check_patch_syntax;
+pub use patch::check_patch_syntax;
 pub use recovery::{render_disk_recovery_yaml, replace_disk_recovery_in_yaml};
 pub use rotation::{
     generate_successor_secrets, replace_signing_keys_in_yaml, with_signing_keys_of,

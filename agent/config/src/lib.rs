@@ -10,8 +10,8 @@
 //! validated config.
 
 mod bundle;
+pub mod chart_records;
 pub mod checks;
-pub mod cluster_file;
 mod consistency;
 #[warn(missing_docs)]
 mod document;
@@ -23,9 +23,9 @@ mod foreign_names;
 pub mod generate;
 pub mod installer_data;
 mod machine;
-mod merge;
+pub mod merge;
 mod minor_upgrade;
-mod path;
+pub mod path;
 mod pattern;
 mod problem;
 mod read;
@@ -33,26 +33,28 @@ mod redacted;
 mod reference;
 mod report;
 mod rules;
-mod scalar;
+pub mod scalar;
 mod schema;
 mod scrubber;
 mod secrets;
 mod seed_network;
 mod signing_keys;
-mod stream;
+pub mod stored;
+pub mod stream;
 mod structure;
-mod suggest;
+pub mod suggest;
 pub mod syntax;
 pub mod types;
-mod typography;
+pub mod typography;
 pub mod unusable_content;
 pub mod variables;
 mod warnings;
-mod write;
-mod yaml;
+pub mod write;
+pub mod yaml;
 
 pub use bundle::ConfigBundle;
 pub use consistency::{duplicate_hostname_and_ips, mismatched_cluster_settings};
+pub use document::{API_VERSION, MACHINE_CONFIG_KIND};
 pub use encoding::decode_to_utf8;
 pub use encryption_rules::{EncryptionCipher, EncryptionRules, ProviderKey};
 pub use ipnet::IpNet;
@@ -61,7 +63,8 @@ pub use minor_upgrade::minor_upgrade_problems;
 pub use pattern::glob_matches;
 pub use problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 pub use read::{
-    MAX_CONFIG_SIZE, has_only_secrets, parse_and_validate, parse_secrets_file, parse_stored_config,
+    MAX_CONFIG_SIZE, checked_utf8_text, has_only_secrets, parse_and_validate, parse_secrets_file,
+    parse_stored_config,
 };
 pub use redacted::without_redacted_secrets_document;
 pub use reference::reference_markdown;

@@ -452,6 +452,12 @@ impl MachineConfig {
         &self.component_source
     }
 
+    /// Whether `cluster.kubernetesVersion` names only a minor version.
+    #[must_use]
+    pub fn allows_any_patch(&self) -> bool {
+        self.allows_any_patch
+    }
+
     /// Whether pods may be scheduled on control plane machines.
     #[must_use]
     pub fn allow_scheduling_on_control_planes(&self) -> bool {

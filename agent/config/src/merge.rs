@@ -4,7 +4,7 @@ use crate::yaml::{YamlKey, YamlNode, YamlValue};
 
 /// Returns the value of a mapping's field, or `None` if the field is missing or the node is not a
 /// mapping.
-pub(crate) fn field_mut<'n>(node: &'n mut YamlNode, name: &str) -> Option<&'n mut YamlNode> {
+pub fn field_mut<'n>(node: &'n mut YamlNode, name: &str) -> Option<&'n mut YamlNode> {
     let YamlValue::Map(entries) = &mut node.body else {
         return None;
     };
@@ -15,14 +15,14 @@ pub(crate) fn field_mut<'n>(node: &'n mut YamlNode, name: &str) -> Option<&'n mu
 }
 
 /// Removes the fields of a mapping whose names do not satisfy the predicate.
-pub(crate) fn retain_fields(node: &mut YamlNode, keep: impl Fn(&str) -> bool) {
+pub fn retain_fields(node: &mut YamlNode, keep: impl Fn(&str) -> bool) {
     if let YamlValue::Map(entries) = &mut node.body {
         entries.retain(|(key, _)| key.text.as_deref().is_some_and(&keep));
     }
 }
 
 /// Recursively adds the fields of `defaults` that `node` lacks.
-pub(crate) fn fill_missing_fields(node: &mut YamlNode, defaults: YamlNode) {
+pub fn fill_missing_fields(node: &mut YamlNode, defaults: YamlNode) {
     let YamlValue::Map(entries) = defaults.body else {
         return;
     };
@@ -36,7 +36,7 @@ pub(crate) fn fill_missing_fields(node: &mut YamlNode, defaults: YamlNode) {
 }
 
 /// Applies a JSON merge patch (RFC 7396) to `node`.
-pub(crate) fn apply_merge_patch(node: &mut YamlNode, patch: YamlNode) {
+pub fn apply_merge_patch(node: &mut YamlNode, patch: YamlNode) {
     let YamlValue::Map(entries) = patch.body else {
         *node = patch;
         return;

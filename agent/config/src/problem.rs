@@ -71,7 +71,7 @@ impl ConfigValidationErrors {
         Self(problems)
     }
 
-    pub(crate) fn for_whole_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn for_whole_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self(vec![ConfigValidationError {
             line: 0,
             column: 0,

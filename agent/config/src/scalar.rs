@@ -80,7 +80,7 @@ pub fn parse_yaml11_scalar(text: &str) -> Option<Value> {
 }
 
 /// Parses an unquoted scalar other than null as Helm does. Infinity and NaN stay text.
-pub(crate) fn parse_helm_scalar(text: &str) -> Value {
+pub fn parse_helm_scalar(text: &str) -> Value {
     match text {
         "y" | "Y" => Some(Value::Bool(true)),
         "n" | "N" => Some(Value::Bool(false)),

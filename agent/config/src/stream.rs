@@ -10,7 +10,7 @@ use crate::suggest::closest_match;
 use crate::yaml::{self, YamlNode, YamlValue};
 
 /// The YAML documents of one input, indexed by `kind`.
-pub(crate) struct DocumentStream {
+pub struct DocumentStream {
     documents: Vec<(&'static str, YamlNode)>,
     /// The problems found in the input so far.
     pub(crate) problems: Vec<ConfigValidationError>,
@@ -18,7 +18,7 @@ pub(crate) struct DocumentStream {
 }
 
 impl DocumentStream {
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let mut stream = Self {
             documents: Vec::new(),
             problems: Vec::new(),
@@ -117,7 +117,7 @@ impl DocumentStream {
         self.documents.push((known, node));
     }
 
-    pub(crate) fn take_document_of_kind(&mut self, kind: &str) -> Option<YamlNode> {
+    pub fn take_document_of_kind(&mut self, kind: &str) -> Option<YamlNode> {
         let index = self
             .documents
             .iter()

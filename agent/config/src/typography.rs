@@ -22,7 +22,7 @@ const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 9] = [
 /// Returns an error if `text` is enclosed in typographic quotes or contains an invisible character.
 /// Multi-line text and one-line objects are not checked, because they are embedded files that may
 /// contain anything.
-pub(crate) fn check_curly_quotes_and_invisibles(text: &str) -> Option<ValueError> {
+pub fn check_curly_quotes_and_invisibles(text: &str) -> Option<ValueError> {
     if text.is_ascii() || text.contains(['\n', '{']) {
         return None;
     }

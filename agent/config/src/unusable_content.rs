@@ -44,15 +44,13 @@ pub fn ciphertext_error(subject: &str, text: &str) -> Option<ValueError> {
 }
 
 /// Like [`ciphertext_error`] for a file of any format, which may have SOPS values anywhere.
-pub(crate) fn file_ciphertext_error(subject: &str, text: &str) -> Option<ValueError> {
+pub fn file_ciphertext_error(subject: &str, text: &str) -> Option<ValueError> {
     let start = text.find(SOPS_VALUE_PREFIX).unwrap_or(0);
     ciphertext_error(subject, text.get(start..)?)
 }
 
 /// Returns the first value of a patch that is ciphertext or was left by Git.
-pub(crate) fn find_unusable_value(
-    root: &YamlNode,
-) -> Option<(SourcePosition, DocumentPath, ValueError)> {
+pub fn find_unusable_value(root: &YamlNode) -> Option<(SourcePosition, DocumentPath, ValueError)> {
     let mut found = None;
     root.visit_texts(&DocumentPath::root(), &mut |path, place, text| {
         if found.is_none() {

@@ -58,7 +58,7 @@ pub fn variable_warnings(stream: &str) -> Vec<String> {
 }
 
 /// Returns the position of each variable with a warning, which never quotes the value.
-pub(crate) fn find_variables(root: &YamlNode) -> Vec<(SourcePosition, String)> {
+pub fn find_variables(root: &YamlNode) -> Vec<(SourcePosition, String)> {
     let is_verbatim = |segment: &DocumentPathSegment| match segment {
         DocumentPathSegment::Key(key) => VERBATIM_FIELDS.contains(&key.as_str()),
         DocumentPathSegment::Index(_) => false,

@@ -149,7 +149,7 @@ impl YamlWriter {
     }
 
     /// Writes a key with a string value. Multi-line text such as PEM becomes a block scalar.
-    pub(crate) fn write_string_field(&mut self, indent: usize, key: &str, value: &str) {
+    pub fn write_string_field(&mut self, indent: usize, key: &str, value: &str) {
         self.write_string(indent, &format!("{key}:"), value);
     }
 

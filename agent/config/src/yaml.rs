@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use anchors::Anchors;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span};
 pub use node::{SourcePosition, YamlKey, YamlNode, YamlValue};
-pub(crate) use size::TreeSize;
+pub use size::TreeSize;
 
 use crate::path::DocumentPath;
 use crate::problem::ConfigValidationError;
@@ -20,7 +20,7 @@ use crate::typography;
 use crate::variables::VARIABLE_HINT;
 
 /// The maximum nesting depth of a YAML document. Real configs have fewer than 12 levels.
-pub(crate) const MAX_NESTING_DEPTH: usize = 64;
+pub const MAX_NESTING_DEPTH: usize = 64;
 
 /// The maximum number of values in a YAML input. This limits the memory used by input such as a
 /// megabyte of `[a,a,a,…`. Real configs have a few thousand values at most.
@@ -41,7 +41,7 @@ const NOT_PARSED_HINT: &str = "the rest of the YAML file was not parsed";
 
 /// Parses all documents in `text`, up to the first syntax error, and appends errors to `problems`.
 /// Anchors and aliases are rejected.
-pub(crate) fn parse(text: &str, problems: &mut Vec<ConfigValidationError>) -> Vec<YamlNode> {
+pub fn parse(text: &str, problems: &mut Vec<ConfigValidationError>) -> Vec<YamlNode> {
     read(text, None, false, problems)
 }
 

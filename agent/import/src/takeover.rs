@@ -16,7 +16,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use machine_config::cluster_file::CLUSTER_KIND;
+use machine_config::foreign_files::CLUSTER_KIND;
 use machine_config::syntax::{YamlNode, YamlValue, YamlWriter, parse_expanding_aliases};
 use machine_config::{KubernetesVersion, Role, ValueError};
 use machine_pki::Secret;

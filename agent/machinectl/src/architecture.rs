@@ -6,27 +6,19 @@ use machined_proto::v1::{InstallRequest, VersionRequest};
 
 use crate::client::ApiConnection;
 use crate::failure::Failure;
+use machine_cluster::survey::ArchitectureSupport;
 
-/// What a configured machine reports about CPU architectures.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct ArchitectureSupport {
-    pub own: Architecture,
-    /// Whether the agent is from before arm64 support, and refuses every file for arm64.
-    pub is_x86_64_only: bool,
-}
-
-impl ArchitectureSupport {
-    pub async fn query(link: &ApiConnection) -> Result<Self, Failure> {
-        let mut client = link.machine_client();
-        let version = link.await_response("version", client.version(VersionRequest {}));
-        let features = version.await?.features;
-        Ok(Self {
-            own: Architecture::from_features(&features),
-            is_x86_64_only: !features
-                .iter()
-                .any(|feature| feature == MIXED_ROLLOUTS_FEATURE),
-        })
-    }
+/// Queries a configured machine.
+pub async fn query_support(link: &ApiConnection) -> Result<ArchitectureSupport, Failure> {
+    let mut client = link.machine_client();
+    let version = link.await_response("version", client.version(VersionRequest {}));
+    let features = version.await?.features;
+    Ok(ArchitectureSupport {
+        own: Architecture::from_features(&features),
+        is_x86_64_only: !features
+            .iter()
+            .any(|feature| feature == MIXED_ROLLOUTS_FEATURE),
+    })
 }
 
 /// Returns the architecture of a machine without a config. An `Install` request without a config

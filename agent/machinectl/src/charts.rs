@@ -16,13 +16,14 @@ mod tests;
 
 use std::time::SystemTime;
 
-use machine_config::cluster_file::{ChartEntry, ChartState};
+use machine_cluster::file::{ChartEntry, ChartState};
 use machine_config::{KubernetesVersion, ValueError};
 
 pub(crate) use certificates::expiry_warning;
 pub(crate) use generated::rename_warning;
 pub(crate) use helm::is_installed as helm_is_installed;
-use record::{Chart, ChartContent, ChartRecord};
+use machine_cluster::chart_record::ChartRecord;
+use record::{Chart, ChartContent};
 
 /// The generated values that a run replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +47,7 @@ impl ChartRenderer {
         stored: Option<&ChartRecord>,
         regenerate: Regenerate,
     ) -> Result<Chart, ValueError> {
-        let previous = stored.and_then(ChartRecord::decode);
+        let previous = stored.and_then(Chart::decode);
         if stored.is_some() && previous.is_none() && regenerate != Regenerate::Everything {
             return Err(ValueError::new("the chart's record in the control planes' configs is damaged").with_hint(format!(
                 "restore an earlier config with machinectl config rollback, or replace the chart's generated passwords and certificates with --regenerate-chart-secrets {}",

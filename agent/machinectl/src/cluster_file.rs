@@ -16,9 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use machine_config::cluster_file::{
-    ClusterDefinition, ClusterFileProblem, MachineEntry, RenderedConfig,
-};
+use machine_cluster::file::{ClusterDefinition, ClusterFileProblem, MachineEntry, RenderedConfig};
 use machine_config::unusable_content::ciphertext_error;
 use machine_config::variables::describe_placeholder;
 use machine_config::{ClusterSecrets, generate};
@@ -31,7 +29,7 @@ use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
 use crate::target::{ContextNode, Target};
 use checks::ClusterChecks;
-pub use checks::{MOVE_ENDPOINT_HINT, removed_machine_at};
+pub use checks::removed_machine_at;
 pub use configs::{ConfigSummary, MachineConfigs};
 pub use disk_reader::is_encrypted_file;
 use disk_reader::{DiskReader, ensure_regular_file};
@@ -307,7 +305,7 @@ pub fn find_in_dir(folder: &Path) -> Option<PathBuf> {
     let path = Some(folder.join("cluster.yaml"));
     let path = path.filter(|path| path.is_file() && !is_local_vm_cluster_dir(folder))?;
     let bytes = files::read_up_to_config_limit(&path).ok()?;
-    machine_config::cluster_file::is_cluster_file(&bytes).then_some(path)
+    machine_cluster::file::is_cluster_file(&bytes).then_some(path)
 }
 
 /// Returns the name and address at which a machine is contacted.

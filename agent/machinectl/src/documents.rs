@@ -232,7 +232,7 @@ fn parse_file(
     };
     let own =
         files::read_up_to_config_limit(path).map_err(|failure| refusal(failure, Vec::new()))?;
-    if machine_config::cluster_file::is_cluster_file(&own) {
+    if machine_cluster::file::is_cluster_file(&own) {
         let secrets = secrets.map(|(path, bytes)| secrets_file::parse_secrets(path, bytes));
         let secrets = secrets
             .transpose()

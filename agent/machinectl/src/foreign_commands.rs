@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use machine_config::Endpoint;
 
 use crate::failure::Failure;
-use crate::output::shell_quote;
+use machine_cluster::shell::shell_quote;
 
 const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and host, or run your own tools with kubectl debug node/NAME";
 

@@ -14,8 +14,8 @@ use crate::args::ClientRole;
 use crate::command;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::shell_quote;
 use crate::target::ContextNode;
+use machine_cluster::shell::shell_quote;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

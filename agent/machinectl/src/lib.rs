@@ -44,3 +44,4 @@ pub mod wait;
 mod wrong_download;
 
 pub use commands::run;
+use machine_cluster::command;

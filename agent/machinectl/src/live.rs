@@ -6,15 +6,10 @@ mod discovery;
 mod etcd;
 mod kube;
 mod kubeconfig;
-mod local_data;
-pub mod objects;
 
-pub use connection::{host_of, https_url};
 pub use discovery::{connect_kube, control_plane_urls};
 pub use etcd::{EtcdClient, EtcdEntry, EtcdMember, EtcdStatus};
-pub use kube::KubeClient;
-pub use local_data::{LocalData, local_data};
-pub use objects::is_machined_node;
+pub use kube::{KubeClient, local_data};
 
 /// Marks the Node of a new control plane whose API server has exchanged Secrets and tokens with
 /// the old API servers.

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-use crate::output::shell_quote;
+use machine_cluster::shell::shell_quote;
 
 /// The program name that documentation and messages are written with.
 pub const DEFAULT_PROGRAM_NAME: &str = "machinectl";

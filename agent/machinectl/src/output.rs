@@ -59,26 +59,6 @@ fn render_table(
     text
 }
 
-/// Formats a command that the user can paste. Works like `format!`, but shell-quotes each
-/// positional argument.
-#[macro_export]
-macro_rules! command {
-    ($text:literal $(, $value:expr)+ $(,)?) => {
-        format!($text $(, $crate::output::shell_quote(&$value.to_string()))+)
-    };
-}
-
-/// Quotes text, if necessary, so that a shell treats it as a single word.
-pub fn shell_quote(text: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "-_./:,=@%+".contains(c);
-    // zsh expands a word that starts with `=` to the path of a program.
-    if !text.is_empty() && !text.starts_with('=') && text.chars().all(plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
-}
-
 /// Returns the cause and the next step of a problem. Some agents also append the next step to the
 /// message; it is split off and returned only once.
 pub fn split_cause_and_next_step(message: &str, next: &str) -> (String, String) {
@@ -147,6 +127,7 @@ pub fn yes_or_no(value: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use machine_cluster::shell::shell_quote;
     use proptest::prelude::*;
 
     use super::*;

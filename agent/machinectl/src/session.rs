@@ -9,9 +9,9 @@ use crate::command;
 use crate::context::{self, Context, Contexts};
 use crate::failure::Failure;
 use crate::name;
-use crate::output;
 use crate::target::{self, ContextNode, Target};
 use crate::tls::AcceptedServerNames;
+use machine_cluster::shell::shell_quote;
 
 /// The default connect timeout. It includes the TLS handshake with a machine that may be emulated
 /// and busy.
@@ -199,7 +199,7 @@ impl Session {
         let next = match other {
             Some(other) => format!(
                 "context {other} has a node with that name: --context {}",
-                output::shell_quote(&other)
+                shell_quote(&other)
             ),
             None => command!(
                 "use one of the context's nodes, or give the machine's address: -n {}=ADDRESS",

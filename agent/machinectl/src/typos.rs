@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crate::args::examples;
 use crate::failure::Failure;
 use crate::name;
-use crate::output::shell_quote;
+use machine_cluster::shell::shell_quote;
 
 /// Typographic quotes, which shells do not treat as quotes. `TYPOGRAPHIC_DASHES` likewise do not
 /// start an option.

@@ -3,7 +3,7 @@
 use super::{ClusterGenerationInput, NodeHostnameAndRole};
 use crate::write::YamlWriter;
 
-pub(crate) fn render_machine_config_yaml(
+pub fn render_machine_config_yaml(
     cluster: &ClusterGenerationInput,
     node: &NodeHostnameAndRole,
     id: &str,

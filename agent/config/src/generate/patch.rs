@@ -177,7 +177,7 @@ fn parse_single_mapping(name: &str, text: &str) -> Result<YamlNode, GenerateErro
 }
 
 /// Refuses the patch formats of other tools: strategic merge directives and JSON patches.
-pub(crate) fn check_patch_syntax(root: &YamlNode) -> Result<(), (SourcePosition, ValueError)> {
+pub fn check_patch_syntax(root: &YamlNode) -> Result<(), (SourcePosition, ValueError)> {
     if matches!(root.body, YamlValue::Map(_))
         && let Some(place) = find_directive(root)
     {

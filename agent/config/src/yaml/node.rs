@@ -23,13 +23,13 @@ pub struct YamlKey {
     /// The position at which the key starts.
     pub place: SourcePosition,
     /// Whether the key was written without quotes.
-    pub(crate) plain: bool,
+    pub plain: bool,
     /// Whether a `<<` later in the mapping has the same key. Helm would use the merged value.
-    pub(crate) overrides_later_merge: bool,
+    pub overrides_later_merge: bool,
 }
 
 impl YamlKey {
-    pub(crate) fn new(text: Option<String>, place: SourcePosition) -> Self {
+    pub fn new(text: Option<String>, place: SourcePosition) -> Self {
         Self {
             text,
             place,
@@ -149,7 +149,7 @@ impl YamlNode {
     }
 
     /// Calls `visit` for each nested key and scalar, with its path below `path`.
-    pub(crate) fn visit_texts(
+    pub fn visit_texts(
         &self,
         path: &DocumentPath,
         visit: &mut dyn FnMut(&DocumentPath, SourcePosition, &str),

@@ -6,17 +6,17 @@ use super::{YamlNode, YamlValue};
 const BYTES_PER_VALUE: usize = 64;
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct TreeSize {
+pub struct TreeSize {
     /// The number of keys and values.
-    pub(crate) values: usize,
+    pub values: usize,
     /// The approximate memory use.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// The levels of nested lists and mappings.
-    pub(crate) depth: usize,
+    pub depth: usize,
 }
 
 impl TreeSize {
-    pub(crate) fn of(node: &YamlNode) -> Self {
+    pub fn of(node: &YamlNode) -> Self {
         let mut size = Self::default();
         size.add_node(node, 1);
         size

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::cluster_file::FieldChange;
+use machine_cluster::file::FieldChange;
 use machine_pki::REDACTED;
 use machine_plan::render::ObjectRemovedFromConfig;
 use serde_json::Value;

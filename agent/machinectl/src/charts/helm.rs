@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use machine_config::cluster_file::{ChartEntry, ChartSource};
+use machine_cluster::file::{ChartEntry, ChartSource};
 use machine_config::{KubernetesVersion, ValueError};
 use machine_pki::Secret;
 use tokio::io::AsyncWriteExt;

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 
 use data_encoding::BASE64;
-pub(crate) use machine_config::cluster_file::redact_chart_records as redact;
-use machine_config::cluster_file::{CHART_PAYLOAD_MARKER, CHART_RECORD_PREFIX};
+pub(crate) use machine_config::chart_records::redact_chart_records as redact;
+use machine_config::chart_records::{CHART_PAYLOAD_MARKER, CHART_RECORD_PREFIX};
 use machine_pki::{REDACTED, Secret};
 use machined_proto::v1::GetConfigRequest;
 use serde::{Deserialize, Serialize};
@@ -18,23 +18,12 @@ use serde_json::{Value, json};
 
 use super::generated::GeneratedField;
 use super::objects;
+use machine_cluster::chart_record::ChartRecord;
 
 /// A rendered chart and its stored form.
 pub(crate) struct Chart {
     pub(crate) record: ChartRecord,
     pub(crate) content: ChartContent,
-}
-
-/// A chart's record, as a machine returns it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ChartRecord {
-    pub(crate) name: String,
-    /// Counts the changes, so that a run after an interruption finds the newest record.
-    pub(crate) serial: u64,
-    /// Whether the chart was applied with `state: released`.
-    pub(crate) released: bool,
-    /// The chart's content as compressed JSON in Base64, with all passwords and keys.
-    pub(crate) payload: Secret,
 }
 
 /// A rendered chart. The type has no `Debug`, because the objects contain secrets.
@@ -69,53 +58,6 @@ pub(crate) fn config_request(generation: u64) -> tonic::Request<GetConfigRequest
     request
 }
 
-impl ChartRecord {
-    /// Returns `None` if the record is damaged.
-    pub(crate) fn decode(&self) -> Option<Chart> {
-        let compressed = BASE64.decode(self.payload.expose().as_bytes()).ok()?;
-        let mut text = Vec::new();
-        flate2::read::GzDecoder::new(compressed.as_slice())
-            .read_to_end(&mut text)
-            .ok()?;
-        Some(Chart {
-            record: self.clone(),
-            content: serde_json::from_slice(&text).ok()?,
-        })
-    }
-
-    /// Returns the records in a machine's config.
-    pub(crate) fn all_in(config: &str) -> Vec<Self> {
-        if !config.contains(CHART_RECORD_PREFIX) {
-            return Vec::new();
-        }
-        let config = machine_config::syntax::machine_config_as_json(config).unwrap_or_default();
-        let manifests = config["cluster"]["extraManifests"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        manifests
-            .filter_map(|manifest| Self::parse(manifest.as_str()?))
-            .collect()
-    }
-
-    fn parse(manifest: &str) -> Option<Self> {
-        let mut words = manifest
-            .strip_prefix(CHART_RECORD_PREFIX)?
-            .split_whitespace();
-        Some(Self {
-            name: words.next()?.to_owned(),
-            serial: words.next()?.parse().ok()?,
-            released: words.next()? == "released",
-            payload: Secret::new(
-                words
-                    .next()?
-                    .trim_start_matches(CHART_PAYLOAD_MARKER)
-                    .to_owned(),
-            ),
-        })
-    }
-}
-
 /// Returns the manifests for `cluster.extraManifests`. The namespaces come first, so that a chart's
 /// or the user's own definition of a namespace replaces the bare one.
 pub(crate) fn manifests(charts: &[&Chart]) -> Vec<Secret> {
@@ -127,6 +69,19 @@ pub(crate) fn manifests(charts: &[&Chart]) -> Vec<Secret> {
 }
 
 impl Chart {
+    /// Returns `None` if the record is damaged.
+    pub(crate) fn decode(record: &ChartRecord) -> Option<Self> {
+        let compressed = BASE64.decode(record.payload.expose().as_bytes()).ok()?;
+        let mut text = Vec::new();
+        flate2::read::GzDecoder::new(compressed.as_slice())
+            .read_to_end(&mut text)
+            .ok()?;
+        Some(Self {
+            record: record.clone(),
+            content: serde_json::from_slice(&text).ok()?,
+        })
+    }
+
     /// Returns a warning for each part of the chart that does not behave as under Helm.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let hooks = self.content.skipped_hooks.iter();
@@ -154,7 +109,7 @@ impl Chart {
             released,
             payload,
         };
-        record.decode()
+        Self::decode(&record)
     }
 
     pub(crate) fn has_generated_values(&self) -> bool {

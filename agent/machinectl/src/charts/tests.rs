@@ -4,7 +4,7 @@ mod real;
 
 use std::path::Path;
 
-use machine_config::cluster_file::field_changes;
+use machine_cluster::file::field_changes;
 use machine_pki::Secret;
 
 use super::*;
@@ -138,7 +138,7 @@ fn redacted_config_hides_generated_values_but_has_the_record() {
     let record = ChartRecord::all_in(&after).remove(0);
     assert_eq!(record, chart.record);
     assert!(ChartRecord::all_in(&redacted(&file, "w1")).is_empty());
-    assert!(record.decode().unwrap().content == content);
+    assert!(record::Chart::decode(&record).unwrap().content == content);
     assert!(!record::redact(&after).contains(record.payload.expose()));
     let record = ChartRecord {
         payload: Secret::new("AAAA".to_owned()),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use machine_config::cluster_file::SourceLocation;
+use machine_cluster::file::SourceLocation;
 use machine_config::{Endpoint, MachineConfig, Role};
 
 /// The known addresses of one machine.

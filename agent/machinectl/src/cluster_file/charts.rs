@@ -1,13 +1,15 @@
 //! Adds rendered Helm charts to the configs of a cluster file. Reading the file never runs Helm.
 
+use machine_cluster::file::{ChartEntry, ChartState};
 use machine_config::ValueError;
-use machine_config::cluster_file::{ChartEntry, ChartState};
 
 use super::{ClusterFile, invalid_file, unreadable_file};
-use crate::charts::record::{self, Chart, ChartRecord};
+use crate::charts::record;
+use crate::charts::record::Chart;
 use crate::charts::{ChartRenderer, Regenerate, conflicts, helm_is_installed};
 use crate::documents::InvalidFile;
 use crate::failure::Failure;
+use machine_cluster::chart_record::ChartRecord;
 
 /// The part of a config's size limit that charts must leave for the cluster secrets, which grow
 /// during a rotation.

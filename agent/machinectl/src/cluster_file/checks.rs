@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
-use machine_config::cluster_file::{
+use machine_cluster::file::{
     ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState, RenderedConfig,
 };
 use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
@@ -11,6 +11,7 @@ use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
 use super::addresses::{self, MachineAddresses, normalize_host};
 use super::machine_warnings::MachineWarnings;
 use super::target_of;
+use machine_cluster::plan::MOVE_ENDPOINT_HINT;
 
 #[derive(Default)]
 pub(super) struct ClusterChecks {
@@ -139,9 +140,6 @@ impl ClusterChecks {
         }
     }
 }
-
-/// The advice for removing the machine that is the cluster's endpoint.
-pub const MOVE_ENDPOINT_HINT: &str = "change the endpoint first (docs/operations/endpoint.md), or give the address to a new control plane";
 
 /// Returns the machine with `state: removed` that has the endpoint's address, unless a present
 /// control plane has that address too.

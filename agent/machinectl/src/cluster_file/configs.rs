@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use machine_config::cluster_file::{ClusterDefinition, RenderedConfig};
+use machine_cluster::file::{ClusterDefinition, RenderedConfig};
 use machine_config::{MachineConfig, NetworkAddon};
 use machine_pki::Secret;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use machine_cluster::file::{IncludeReader, IncludedFile};
 use machine_config::ValueError;
-use machine_config::cluster_file::{IncludeReader, IncludedFile};
 use machine_config::unusable_content::{SOPS_VALUE_PREFIX, git_leftover_error};
 use machine_pki::Secret;
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use machine_cluster::file::{ClusterDefinition, ClusterFileProblem};
 use machine_config::ValueError;
-use machine_config::cluster_file::{ClusterDefinition, ClusterFileProblem};
 use machine_config::unusable_content::git_leftover_error;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::rollout::{MaintenanceWindow, ParseWindowError};

@@ -1,7 +1,7 @@
 //! Converts the cluster file's `rollout` section to the options of `machinectl rollout start`.
 
+use machine_cluster::file::{ClusterFileProblem, RolloutOption};
 use machine_config::ValueError;
-use machine_config::cluster_file::{ClusterFileProblem, RolloutOption};
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 use super::options::time_zone_error;

@@ -1,7 +1,7 @@
 //! Provides the cluster-wide settings of a takeover's cluster file, which may list no machine.
 
+use machine_cluster::file::ClusterDefinition;
 use machine_config::MachineConfig;
-use machine_config::cluster_file::ClusterDefinition;
 
 use super::ClusterFile;
 

@@ -7,16 +7,13 @@
 mod architectures;
 mod charts;
 mod compare;
-mod confirmation;
 mod converge;
 mod enrol;
 mod erased_disks;
 mod execute;
 mod extensions;
 mod installer;
-mod observed;
 mod pacing;
-mod plan;
 mod report;
 mod restarts;
 mod retired_keys;
@@ -27,7 +24,7 @@ mod takeover;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use machine_config::cluster_file::MachineEntry;
+use machine_cluster::file::MachineEntry;
 
 pub(super) use converge::apply;
 
@@ -40,7 +37,8 @@ use crate::identity::{self, ClientCertSpec};
 use crate::output;
 use crate::session::{self, Session};
 use crate::target::Target;
-use plan::Goal;
+use machine_cluster::plan::Goal;
+use machine_cluster::survey::takeover::TakeoverSettings;
 
 /// The end of the user name in this command's client certificate. Machines record the name with
 /// each config generation, which is how a change by another command is recognized as drift.
@@ -63,7 +61,7 @@ pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(
     })?;
     report::fail_if_secrets_are_outdated(&plan)?;
     report::fail_if_machines_were_skipped(&survey, &plan)?;
-    if args.exit_code && report::differs(&survey, &plan) {
+    if args.exit_code && plan.differs(&survey) {
         let message = format!("the cluster differs from {}", cluster.file.path.display());
         return Err(Failure::new(FailureKind::Differs, message));
     }
@@ -82,7 +80,7 @@ struct ManagedCluster {
     /// The addresses from `-n NAME=ADDRESS`, at which machines are until their config has changed.
     old_addresses: HashMap<String, Target>,
     extensions: Delivery,
-    takeover: Option<Box<takeover::TakeoverSettings>>,
+    takeover: Option<Box<TakeoverSettings>>,
     charts: charts::RenderedCharts,
     /// The cluster file's warnings, which change when its charts are rendered.
     file_warnings: Vec<String>,
@@ -156,7 +154,7 @@ impl ManagedCluster {
             ),
             extensions: extensions::open_files(&file)?,
             charts,
-            takeover: takeover::TakeoverSettings::of(&file).map(Box::new),
+            takeover: takeover::settings_of(&file).map(Box::new),
             file_warnings: file.warnings(),
             warnings,
             file,

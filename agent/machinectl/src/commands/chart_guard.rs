@@ -1,9 +1,10 @@
 //! Stops `apply-config` and `config rollback` from deleting or overwriting a Helm chart's objects.
 
 use super::config::list_generations;
-use crate::charts::record::{ChartRecord, config_request};
+use crate::charts::record::config_request;
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
+use machine_cluster::chart_record::ChartRecord;
 
 /// Checks a config that is to replace the active config. A dry run only prints a warning.
 pub(super) async fn check_config(

@@ -12,7 +12,7 @@ use machined_proto::v1::{ExtensionStatus, ListExtensionsResponse, VersionRequest
 use serde::Serialize;
 use serde_json::json;
 
-use crate::architecture::ArchitectureSupport;
+use crate::architecture;
 use crate::args::{ExtensionCommand, GlobalArgs, OutputArgs};
 use crate::client::ApiConnection;
 use crate::failure::Failure;
@@ -144,7 +144,7 @@ async fn push(common: &GlobalArgs, paths: &[PathBuf]) -> Result<(), Failure> {
         let (listed, is_control_plane) =
             (delivery::list(&link).await?, is_control_plane(&link).await?);
         let status = listed.status.clone().unwrap_or_default();
-        let support = ArchitectureSupport::query(&link).await?;
+        let support = architecture::query_support(&link).await?;
         files.require_architecture((target.label(), support.own), |_| !common.node.is_empty())?;
         let mut results = Vec::new();
         for file in files.iter() {

@@ -139,7 +139,7 @@ fn write_secret(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> 
 
 fn schema(args: &GenSchemaArgs) -> Result<(), Failure> {
     let schema = if args.cluster {
-        machine_config::cluster_file::cluster_file_json_schema()
+        machine_cluster::file::cluster_file_json_schema()
     } else {
         machine_config::json_schema()
     };

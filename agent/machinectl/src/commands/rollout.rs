@@ -12,7 +12,7 @@ use machine_plan::rollout::ARCHITECTURES_METADATA_KEY;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use machine_config::cluster_file::ReleaseFileReference;
+use machine_cluster::file::ReleaseFileReference;
 use machine_config::{Architecture, Role};
 use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
 use machined_proto::v1::start_rollout_request::Part;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -25,16 +24,6 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The validity of a client certificate, whose key exists only in memory. It outlasts a long drain.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-
-/// Formats the URL of a server, with brackets around an IPv6 address.
-pub fn https_url(ip: IpAddr, port: u16) -> String {
-    format!("https://{}", SocketAddr::new(ip, port))
-}
-
-/// Returns the host of an HTTPS URL, without brackets.
-pub fn host_of(url: &str) -> Option<String> {
-    Some(Server::parse(url).ok()?.host)
-}
 
 /// The parts of an `https://HOST[:PORT]` URL.
 #[derive(Clone, Debug)]
@@ -179,6 +168,8 @@ pub(super) fn tls_config(
 
 #[cfg(test)]
 mod tests {
+    use machine_cluster::urls::{host_of, https_url};
+
     use super::*;
     use crate::failure::FailureKind;
 

@@ -7,9 +7,11 @@ use futures_util::stream::FuturesUnordered;
 use machine_config::{MachineConfig, Takeover};
 use machine_plan::render::API_SERVER_PORT;
 
-use super::{EtcdClient, EtcdMember, KubeClient, https_url};
+use super::kube::KubeClient;
+use super::{EtcdClient, EtcdMember};
 use crate::cluster_file::ClusterFile;
 use crate::failure::{Failure, FailureKind};
+use machine_cluster::urls::https_url;
 
 /// Returns a client for the first API server that can read from etcd: the endpoint, or an old or
 /// new control plane.

@@ -251,7 +251,7 @@ pub struct EtcdStatus {
 impl EtcdStatus {
     /// Returns the minor version: 6 for etcd 3.6.4.
     pub fn minor(&self) -> Option<u16> {
-        super::objects::minor_version(&self.version)
+        machine_cluster::kube_objects::minor_version(&self.version)
     }
 }
 

@@ -18,6 +18,7 @@ use super::connection::{
 };
 use super::kubeconfig::Credentials;
 use crate::failure::{Failure, FailureKind};
+use machine_cluster::survey::local_data::LocalData;
 
 const PAGE_SIZE: usize = 250;
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
@@ -237,5 +238,23 @@ impl KubeClient {
                 self.url()
             ),
         ))
+    }
+}
+
+/// Queries the cluster for everything that exists only on the named node.
+pub async fn local_data(kube: &KubeClient, node: &str) -> Result<LocalData, Failure> {
+    let nodes = kube.list("/api/v1/nodes").await?;
+    let volumes = kube.list("/api/v1/persistentvolumes").await?;
+    let pods = kube.pods_on(node).await?;
+    Ok(LocalData::find(node, &nodes, &volumes, &pods))
+}
+
+impl KubeClient {
+    /// Lists a node's pods in all namespaces.
+    pub async fn pods_on(&self, node: &str) -> Result<Vec<Value>, Failure> {
+        self.list(&format!(
+            "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}"
+        ))
+        .await
     }
 }

@@ -6,8 +6,8 @@ use data_encoding::BASE64;
 use machine_pki::{IssuedCertificate, Secret};
 use serde_json::Value;
 
-use super::objects::items;
 use crate::failure::Failure;
+use machine_cluster::kube_objects::items;
 
 /// An API server's address, and the means to authenticate both ends of a connection.
 pub(super) struct Credentials {

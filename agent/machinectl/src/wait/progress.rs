@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use machine_config::cluster_file::HiddenValues;
+use machine_cluster::file::HiddenValues;
 use machined_proto::v1::Condition;
 
 use super::{is_crash_loop, quote_log};

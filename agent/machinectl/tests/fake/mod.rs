@@ -469,7 +469,7 @@ impl MachineService for FakeMachine {
         let mut document =
             stored.unwrap_or_else(|| format!("same: line\ngeneration: {generation}\n"));
         if redacts {
-            document = machine_config::cluster_file::redact_chart_records(&document);
+            document = machine_config::chart_records::redact_chart_records(&document);
         }
         answer(GetConfigResponse {
             generation,

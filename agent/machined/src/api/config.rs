@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use machine_config::ConfigBundle;
-use machine_config::cluster_file::redact_chart_records;
+use machine_config::chart_records::redact_chart_records;
 use machine_node::extensions::ExtensionStore;
 use machine_node::host::container;
 use machine_node::ledger::{

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::Command;
 
-use machine_config::cluster_file::ChartSource;
+use machine_cluster::file::ChartSource;
 use machine_pki::{is_issued_by, key_matches_certificate};
 use serde_json::json;
 

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use machine_cluster::file::ReleaseFileReference;
 use machine_config::Architecture;
-use machine_config::cluster_file::ReleaseFileReference;
 
-use super::observed::{Survey, SurveyedMachine};
 use crate::architecture::query_unconfigured;
 use crate::client::ApiConnection;
 use crate::cluster_file::ClusterFile;
 use crate::commands::upgrade::file::ReleaseFile;
 use crate::failure::Failure;
+use machine_cluster::survey::{Survey, SurveyedMachine};
 
 pub(super) fn release_files(file: &ClusterFile) -> &[ReleaseFileReference] {
     let release = file.definition.release.as_ref();

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_config::cluster_file::{ChartState, FieldChange};
+use machine_cluster::file::{ChartState, FieldChange};
 
-use super::observed::Survey;
-use super::plan::{self, Goal, Plan};
 use super::{ManagedCluster, survey, takeover};
 use crate::args::ClusterPlanArgs;
-use crate::charts::record::{Chart, ChartRecord};
+use crate::charts::record::Chart;
 use crate::charts::{Regenerate, changes, expiry_warning, rename_warning};
 use crate::cluster_file::ClusterFile;
 use crate::failure::Failure;
+use machine_cluster::chart_record::ChartRecord;
+use machine_cluster::plan;
+use machine_cluster::plan::{Goal, Plan};
+use machine_cluster::survey::Survey;
 
 /// Limits the surveys for one plan. Another survey is needed each time a newer record is found.
 const MAX_SURVEYS: usize = 5;
@@ -110,7 +112,7 @@ impl RenderedCharts {
                 .get(name)
                 .copied()
                 .unwrap_or(Regenerate::Nothing);
-            let (chart, warning) = match (self.origin, newest.and_then(ChartRecord::decode)) {
+            let (chart, warning) = match (self.origin, newest.and_then(Chart::decode)) {
                 (ChartOrigin::Helm, old) => {
                     let chart = file
                         .render_chart(entry, newest, regenerate)
@@ -218,7 +220,7 @@ impl ManagedCluster {
         let mut all = Vec::new();
         for name in names {
             let record = records.iter().find(|record| record.name == *name);
-            let old = record.and_then(ChartRecord::decode);
+            let old = record.and_then(Chart::decode);
             all.extend(changes::between(name, old.as_ref(), charts.get(name)));
         }
         for change in &mut all {

@@ -1,18 +1,20 @@
 //! Compares one machine's config with the cluster file, by a dry run on the machine.
 
 use jiff::Timestamp;
-use machine_config::cluster_file::{self, FieldChange, MachineEntry, MachineState, RenderedConfig};
+use machine_cluster::file;
+use machine_cluster::file::{FieldChange, MachineEntry, MachineState, RenderedConfig};
 use machine_pki::Secret;
 use machined_proto::v1::{
     ApplyConfigRequest, ApplyMode, Disk, Generation, GetHostDisksRequest, ListGenerationsRequest,
 };
 
-use super::observed::{ConfigDifference, ConfigState};
 use super::{ManagedCluster, USER_SUFFIX, erased_disks, restarts, revision};
 use crate::charts::record::config_request;
 use crate::client::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::files;
+use machine_cluster::survey::{ConfigDifference, ConfigState};
+use machine_config::stored::{drops_revocation, parse_redacted_config, stored_endpoint};
 
 impl ManagedCluster {
     /// Returns a machine's config, with `held_version` instead of the file's Kubernetes version if
@@ -101,7 +103,7 @@ impl StoredConfig {
         {
             return None;
         }
-        let endpoint = cluster_file::stored_endpoint(&self.text)?;
+        let endpoint = stored_endpoint(&self.text)?;
         let name = crate::cluster_file::removed_machine_at(definition, &endpoint)?;
         let new = cluster.file.configs.render(&entry.name)?.config;
         let becomes_virtual_ip = new.virtual_ips().any(|ip| endpoint.ip() == Some(ip));
@@ -161,10 +163,7 @@ pub(super) async fn compare_config(
         .comparison
         .into_iter()
         .flat_map(|comparison| comparison.next_boot);
-    let (old, new) = (
-        cluster_file::parse_redacted_config(&stored.text),
-        &config.config,
-    );
+    let (old, new) = (parse_redacted_config(&stored.text), &config.config);
     let disks = if erased_disks::by_volumes(old.as_ref(), new, &[]).is_empty() {
         Vec::new()
     } else {
@@ -174,7 +173,7 @@ pub(super) async fn compare_config(
         newest_generation: newest.map_or(0, |newest| newest.number),
         changes,
         secrets_change,
-        drops_revocation: cluster_file::drops_revocation(&stored.text, new),
+        drops_revocation: drops_revocation(&stored.text, new),
         restarts: old
             .as_ref()
             .and_then(|old| restarts::predict(old, new, &cluster.file.secrets, entry.cluster_ip())),
@@ -197,7 +196,7 @@ async fn host_disks(link: &ApiConnection) -> Vec<Disk> {
 fn changed_fields(stored: &str, config: &RenderedConfig) -> Result<Vec<FieldChange>, Failure> {
     let bundle = machine_config::parse_and_validate(config.text.expose().as_bytes());
     let bundle = bundle.map_err(|_| Failure::failed("cannot parse a rendered config again"))?;
-    Ok(cluster_file::field_changes(stored, &bundle.redacted_yaml()))
+    Ok(file::field_changes(stored, &bundle.redacted_yaml()))
 }
 
 /// Describes the machine's config if a command other than `apply` stored it. The first generation

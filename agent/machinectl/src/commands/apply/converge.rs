@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::execute::Executor;
-use super::observed::Survey;
 use super::pacing::Pacing;
-use super::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
-use super::{ManagedCluster, confirmation, report};
+use super::{ManagedCluster, report};
 use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
 use crate::failure::{Failure, FailureKind};
 use crate::wait::{self, ProgressPrinter};
 use crate::{command, files, output};
+use machine_cluster::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
+use machine_cluster::survey::Survey;
 
 /// The pause between two surveys while machines are unreachable.
 const SURVEY_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -99,7 +99,13 @@ impl Run<'_> {
                 if let Some(reviewed) = &reviewed {
                     let key = (Action::UpdateConfig, step.machine.clone());
                     let own_updates = self.counts.get(&key).copied().unwrap_or(0);
-                    confirmation::check_generation(step, reviewed, &survey, own_updates)?;
+                    if let Some(newest) = step.unreviewed_generation(reviewed, &survey, own_updates)
+                    {
+                        let name = step.machine.as_deref().unwrap_or_default();
+                        return Err(Failure::failed(format!(
+"apply stopped: {name} received config generation {newest} after the plan was shown"
+)).with_next_step("run machinectl apply again to review the new plan"));
+                    }
                 }
                 self.admit(step, &plan, confirmed.as_ref())?;
             }

@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use machine_config::cluster_file::MachineEntry;
+use machine_cluster::file::MachineEntry;
 use machine_pki::code::EnrolmentCode;
 
 use super::architectures;
 use super::execute::Executor;
 use super::installer::{installed_disks, list_disks};
-use super::observed::Found;
-use super::plan::{Blocker, Phase, Step};
 use crate::args::{InstallArgs, OutputArgs};
 use crate::cluster_file::target_of;
 use crate::commands::apply_config::read_enrolment_code;
@@ -20,6 +18,8 @@ use crate::failure::{Failure, FailureKind};
 use crate::target::Target;
 use crate::wait::ProgressPrinter;
 use crate::{enrol, fleet};
+use machine_cluster::plan::{Blocker, Phase, Step};
+use machine_cluster::survey::Found;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

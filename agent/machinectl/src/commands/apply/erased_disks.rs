@@ -2,20 +2,12 @@
 //!
 //! Disk selectors are evaluated here, because a survey sends no config to a new machine.
 
+use machine_cluster::survey::ErasedDisk;
 use machine_config::{DataVolume, DiskSelector, MachineConfig};
 use machine_plan::storage::disks::{
     Disk, DiskContents, DisplaySize, MIN_INSTALL_DISK_BYTES, any_disk_matches,
 };
 use machined_proto::v1;
-use serde::Serialize;
-
-/// The field names and the values of `reason` are part of the JSON output.
-#[derive(Debug, Clone, Serialize)]
-pub(super) struct ErasedDisk {
-    pub(super) reason: &'static str,
-    pub(super) disk: String,
-    pub(super) contents: String,
-}
 
 /// Lists the system disks of an install. `disks` is empty if the machine's disks are unknown.
 pub(super) fn by_install(config: &MachineConfig, disks: &[v1::Disk]) -> Vec<ErasedDisk> {

@@ -2,14 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use machine_config::cluster_file::MachineEntry;
+use machine_cluster::file::MachineEntry;
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRequest};
 
-use super::observed::{Survey, SurveyedMachine};
 use super::pacing::{ConfigChange, Pacing};
-use super::plan::{Action, Phase, Plan, RolloutTarget, Step};
 use super::{ManagedCluster, architectures, compare, report};
 use crate::args::{
     ApplyClusterArgs, ExtensionFileArgs, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs,
@@ -21,6 +19,8 @@ use crate::failure::Failure;
 use crate::session::Session;
 use crate::target::Target;
 use crate::wait::{self, PollOutcome, ProgressPrinter, Tolerance, WaitGoal, WaitOutcome};
+use machine_cluster::plan::{Action, Phase, Plan, RolloutTarget, Step};
+use machine_cluster::survey::{Survey, SurveyedMachine};
 
 /// How long a refused removal is retried. After a machine fails, etcd elects a leader within
 /// seconds, and Kubernetes marks the Node as not Ready after about a minute.

@@ -1,16 +1,16 @@
 //! Compares a machine's extensions with the files that the cluster file provides.
 
-use machine_config::cluster_file::MachineEntry;
+use machine_cluster::file::MachineEntry;
 
-use super::observed::MachineExtensions;
 use super::{ManagedCluster, architectures};
-use crate::architecture::ArchitectureSupport;
+use crate::architecture;
 use crate::client::ApiConnection;
 use crate::cluster_file::ClusterFile;
 use crate::commands::extension::delivery::{self, Delivery, Needs};
 use crate::commands::extension::file::ExtensionFiles;
 use crate::commands::extension::refusal;
 use crate::failure::Failure;
+use machine_cluster::survey::MachineExtensions;
 
 /// Opens the files in `extensionFiles` and, if a config names an extension, those beside the releases.
 pub(super) fn open_files(file: &ClusterFile) -> Result<Delivery, Failure> {
@@ -60,7 +60,7 @@ pub(super) async fn observe(
     let Some(status) = &listed.status else {
         return Ok(MachineExtensions::default());
     };
-    let support = ArchitectureSupport::query(link).await?;
+    let support = architecture::query_support(link).await?;
     let mut transfers = needs.transfers(files, &listed, &status.level);
     transfers.retain(|transfer| transfer.is_supported(support));
     let mut activated = transfers

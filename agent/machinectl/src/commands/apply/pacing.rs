@@ -3,19 +3,19 @@
 
 use std::time::Duration;
 
+use machine_cluster::file::{FieldChange, MachineEntry};
 use machine_config::Role;
-use machine_config::cluster_file::{FieldChange, MachineEntry};
 use machined_proto::v1::{CheckGatesRequest, CheckGatesResponse};
 use tokio::time::Instant;
 
 use super::execute::Executor;
-use super::observed::ConfigDifference;
-use super::plan::Action;
 use crate::command;
 use crate::failure::{Failure, FailureKind};
 use crate::target::Target;
 use crate::time::format_duration;
 use crate::wait::{PollOutcome, ProgressPrinter};
+use machine_cluster::plan::Action;
+use machine_cluster::survey::ConfigDifference;
 
 const GATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 

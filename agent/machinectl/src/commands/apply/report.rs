@@ -2,59 +2,31 @@
 
 use std::fmt::Write;
 
-use machine_config::cluster_file::FieldChange;
+use machine_cluster::file::FieldChange;
 use serde_json::{Value, json};
 use similar::TextDiff;
 
 use super::ManagedCluster;
-use super::observed::{Found, Survey, SurveyedMachine};
-use super::plan::{Action, BlockerKind, Phase, Plan, RolloutTarget, Step};
 use crate::failure::Failure;
 use crate::name;
 use crate::output::pluralize;
+use machine_cluster::plan::{Action, Phase, Plan, RolloutTarget, Step};
+use machine_cluster::survey::{Found, Survey, SurveyedMachine};
 
 /// The most machine names that one message lists.
 const MAX_LISTED_NAMES: usize = 10;
 
-/// Whether the cluster differs from its file.
-pub(super) fn differs(survey: &Survey, plan: &Plan) -> bool {
-    let mut configured = survey
-        .machines
-        .iter()
-        .filter_map(SurveyedMachine::configured);
-    plan.has_changes()
-        || plan.holds_workers
-        || !plan.blockers.is_empty()
-        || configured.any(|machine| !machine.not_applied.is_empty())
-}
-
 /// Extends the failure of a wait for `unhealthy` with the command that leaves that machine out.
 pub(super) fn add_bypass_hint(mut failure: Failure, unhealthy: &str, plan: &Plan) -> Failure {
-    let changes = plan.steps.iter().filter(|step| step.action != Action::Wait);
-    let mut names: Vec<_> = changes
-        .filter_map(|step| step.machine.as_deref())
-        .filter(|name| *name != unhealthy)
-        .collect();
-    names.sort_unstable();
-    names.dedup();
-    if names.is_empty() {
+    let Some(hint) = plan.bypass_hint(unhealthy) else {
         return failure;
-    }
-    let hint = crate::command!(
-        "if the pending changes did not break {}, continue without that machine: machinectl apply -n {}",
-        unhealthy,
-        names.join(",")
-    );
+    };
     let steps: Vec<_> = failure.next.take().into_iter().chain([hint]).collect();
     failure.with_next_step(steps.join("; "))
 }
 
 pub(super) fn fail_if_secrets_are_outdated(plan: &Plan) -> Result<(), Failure> {
-    match plan
-        .blockers
-        .iter()
-        .find(|one| one.kind == BlockerKind::SecretsOutdated)
-    {
+    match plan.outdated_secrets() {
         Some(blocker) => {
             Err(Failure::refused(blocker.message.clone()).with_next_step(blocker.next.clone()))
         }
@@ -98,7 +70,7 @@ pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
     });
     let mut value = json!({
         "cluster": cluster.file.definition.name,
-        "differs": differs(survey, plan),
+        "differs": plan.differs(survey),
         "machines": survey.machines.iter().map(machine_to_json).collect::<Value>(),
         "steps": steps_to_json(&plan.steps, plan),
         "rollout": rollout,
@@ -247,7 +219,7 @@ pub(super) fn to_text(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
             blocker.message, blocker.next
         );
     }
-    if !differs(survey, plan) {
+    if !plan.differs(survey) {
         let checked = survey.machines.iter().filter(|machine| {
             machine.is_present()
                 && machine.configured().is_some()
@@ -391,5 +363,42 @@ fn list_names(names: &[String]) -> String {
             format!("{} and {} more", first.join(", "), rest.len())
         }
         _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_cluster::file::MachineState;
+
+    use super::*;
+
+    #[test]
+    fn rejected_certificate_gets_no_advice_to_wait() {
+        let machine = SurveyedMachine {
+            name: "w1".to_owned(),
+            role: machine_config::Role::Worker,
+            state: MachineState::Present,
+            wanted_extensions: Vec::new(),
+            found: Found::Untrusted {
+                reason: "unknown CA".to_owned(),
+            },
+            erases: Vec::new(),
+        };
+        let survey = Survey {
+            machines: vec![machine],
+            nodes: Ok(Vec::new()),
+            members: Ok(Vec::new()),
+            rollout: None,
+            upgrade_gates: None,
+            version_for_new_machines: None,
+            takeover: None,
+            core_dns_losses: Ok(Vec::new()),
+        };
+        let plan = machine_cluster::plan::plan(&Default::default(), &survey);
+        let next = fail_if_machines_were_skipped(&survey, &plan)
+            .unwrap_err()
+            .next
+            .unwrap();
+        assert!(next.contains("secrets file") && !next.contains("respond"));
     }
 }

@@ -2,10 +2,8 @@
 //! changes nothing, and sends secrets only to machines that already have a config.
 
 use futures_util::StreamExt;
+use machine_cluster::file::{MachineEntry, MachineState, field_changes, stored_kubernetes_version};
 use machine_config::KubernetesVersion;
-use machine_config::cluster_file::{
-    MachineEntry, MachineState, field_changes, stored_kubernetes_version,
-};
 use machine_config::syntax::machine_config_as_json;
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
@@ -14,16 +12,19 @@ use machined_proto::v1::{
     ListNodesRequest, ResetRequest, ResetScope, StatusRequest,
 };
 
-use super::erased_disks::{self, ErasedDisk};
-use super::observed::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
+use super::erased_disks;
 use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision, takeover};
-use crate::architecture::ArchitectureSupport;
-use crate::charts::record::ChartRecord;
+use crate::architecture;
 use crate::client::{self, ApiConnection};
 use crate::commands::bootstrap::query_bootstrap_state;
 use crate::failure::{Failure, FailureKind};
 use crate::target::Target;
 use crate::wait::{self, ProgressPrinter};
+use machine_cluster::chart_record::ChartRecord;
+use machine_cluster::survey::ErasedDisk;
+use machine_cluster::survey::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
+use machine_cluster::survey::{EtcdMember, KubernetesNode};
+use machined_proto::v1;
 
 /// How many machines are surveyed at once. An unreachable machine occupies a slot until it times out.
 const CONCURRENT_MACHINES: usize = 64;
@@ -57,7 +58,8 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     let nodes = query_any(cluster, &machines, is_api_server, async |link| {
         let mut client = link.machine_client();
         let call = client.list_nodes(ListNodesRequest {});
-        Ok(link.await_response("list the nodes", call).await?.nodes)
+        let nodes = link.await_response("list the nodes", call).await?.nodes;
+        Ok(nodes.into_iter().map(convert_node).collect())
     });
     let rollout = query_any(cluster, &machines, is_api_server, async |link| {
         let mut client = link.rollout_client();
@@ -71,7 +73,8 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
     let members = query_any(cluster, &machines, runs_etcd, async |link| {
         let mut client = link.machine_client();
         let call = client.etcd_members(EtcdMembersRequest {});
-        Ok(link.await_response("etcd members", call).await?.members)
+        let members = link.await_response("etcd members", call).await?.members;
+        Ok(members.into_iter().map(convert_member).collect())
     });
     let (nodes, rollout, members) =
         Box::pin(futures_util::future::join3(nodes, rollout, members)).await;
@@ -362,7 +365,7 @@ async fn observe(
     let allows_enrolments = works_with(wait::Tolerance::BEFORE_ENROLMENT);
     let scrub = |text: &String| cluster.file.definition.scrub(text.clone());
     let stored = Box::pin(compare::StoredConfig::fetch(link)).await?;
-    let architecture = Box::pin(ArchitectureSupport::query(link)).await?;
+    let architecture = Box::pin(architecture::query_support(link)).await?;
     let mut machine = ConfiguredMachine {
         architecture,
         generation: status.generation,
@@ -432,4 +435,24 @@ async fn observe(
         machine.config = compare::compare_config(cluster, entry, link, held, &stored).await?;
     }
     Ok(machine)
+}
+
+fn convert_node(node: v1::KubernetesNode) -> KubernetesNode {
+    KubernetesNode {
+        name: node.name,
+        ready: node.ready,
+        control_plane: node.control_plane,
+        runs_machined: node.runs_machined,
+        reset_operation: node.reset_operation,
+    }
+}
+
+fn convert_member(member: v1::EtcdMember) -> EtcdMember {
+    EtcdMember {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.peer_urls,
+        learner: member.learner,
+        silent: member.silent,
+    }
 }

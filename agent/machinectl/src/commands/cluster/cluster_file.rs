@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
+use machine_cluster::file::{ClusterOutline, MachineState, OutlineMachine};
 use machine_config::Role;
-use machine_config::cluster_file::{ClusterOutline, MachineState, OutlineMachine};
 use machine_pki::Secret;
 
 use super::plan::VIRTUAL_IP;

@@ -7,7 +7,7 @@ use machine_config::{Architecture, MachineConfig};
 use machined_proto::v1::{ExtensionHeader, ListExtensionsRequest, ListExtensionsResponse};
 
 use super::file::{ExtensionFile, ExtensionFiles, wrong_level};
-use crate::architecture::ArchitectureSupport;
+use crate::architecture;
 use crate::args::{ExtensionFileArgs, GlobalArgs};
 use crate::client::ApiConnection;
 use crate::documents::ConfigDocument;
@@ -16,6 +16,7 @@ use crate::session::Session;
 use crate::target::Target;
 use crate::time;
 use crate::wait::ProgressPrinter;
+use machine_cluster::survey::ArchitectureSupport;
 
 /// The longest gap between two progress messages. A machine stores one upload at a time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -210,7 +211,7 @@ impl Delivery {
                 .iter()
                 .any(|file| file.name == name && file.level == level)
         };
-        let support = ArchitectureSupport::query(&link).await?;
+        let support = architecture::query_support(&link).await?;
         self.files
             .require_architecture((target.label(), support.own), |file| {
                 needs.wanted.contains(&file.build.name) && !is_stored(&file.build.name)

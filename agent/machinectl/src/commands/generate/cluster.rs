@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use machine_config::cluster_file::{ClusterOutline, OutlineMachine};
+use machine_cluster::file::{ClusterOutline, OutlineMachine};
 use machine_config::{ConfigBundle, KubernetesVersion, MachineConfig, Role, generate};
 
 use super::generate_error_to_failure;

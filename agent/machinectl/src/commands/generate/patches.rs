@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use machine_config::cluster_file::split_field_path;
+use machine_cluster::file::split_field_path;
 use machine_config::generate::{ConfigPatch, NodeHostnameAndRole};
 use machine_pki::Secret;
 

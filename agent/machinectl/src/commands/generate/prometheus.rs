@@ -76,7 +76,7 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
 }
 
 fn quote_path(path: &Path) -> String {
-    crate::output::shell_quote(&path.display().to_string())
+    machine_cluster::shell::shell_quote(&path.display().to_string())
 }
 
 /// Renders `prometheus.yml`. Prometheus resolves the file names in it relative to that file.

@@ -8,8 +8,11 @@ use machine_pki::TrustBundle;
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::live::objects::{name_of, text};
-use crate::live::{EtcdClient, KubeClient, https_url, is_machined_node};
+use crate::live::EtcdClient;
+use crate::live::KubeClient;
+use machine_cluster::kube_objects::is_machined_node;
+use machine_cluster::kube_objects::{name_of, text};
+use machine_cluster::urls::https_url;
 
 const ETCD_CLIENT_PORT: u16 = 2379;
 /// The ConfigMaps in `kube-system` that have a document to import, each with the document's key.

@@ -10,7 +10,7 @@ use super::SourceTool;
 use super::folder::ExistingConfigs;
 use crate::args::ImportKubeadmArgs;
 use crate::command;
-use crate::output::shell_quote;
+use machine_cluster::shell::shell_quote;
 
 /// The cluster name used when neither the input nor the command line sets one.
 pub(super) const DEFAULT_CLUSTER_NAME: &str = "kubernetes";

@@ -7,13 +7,14 @@ use machine_config::Architecture;
 use machined_proto::v1::{RolloutOrder, StartRolloutResponse, UpgradeWish};
 
 use super::send_start_request;
-use crate::architecture::ArchitectureSupport;
+use crate::architecture;
 use crate::args::ExtensionFileArgs;
 use crate::client::ApiConnection;
 use crate::commands::extension::delivery::{self, Transfer};
 use crate::commands::extension::file::{ExtensionFile, ExtensionFiles};
 use crate::commands::upgrade::file::ReleaseFile;
 use crate::failure::Failure;
+use machine_cluster::survey::ArchitectureSupport;
 
 /// Sends the rollout request. If there are extension files, a dry run first shows which of them the
 /// machines need, and only those and the ones that the user has named are uploaded.
@@ -23,7 +24,7 @@ pub(super) async fn start_with_extensions(
     mut releases: &[ReleaseFile],
     args: &ExtensionFileArgs,
 ) -> Result<StartRolloutResponse, Failure> {
-    let support = ArchitectureSupport::query(link).await?;
+    let support = architecture::query_support(link).await?;
     // An older agent can still upgrade an x86-64 cluster. An arm64 machine would refuse that release.
     if support.is_x86_64_only && releases.len() > 1 {
         releases = &releases[..1];

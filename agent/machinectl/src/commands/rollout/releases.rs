@@ -1,6 +1,6 @@
 //! Opens the release files of a rollout, one for each CPU architecture.
 
-use machine_config::cluster_file::ReleaseFileReference;
+use machine_cluster::file::ReleaseFileReference;
 use machine_plan::formats::os_version::OsVersion;
 
 use crate::args::StartRolloutArgs;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use machine_config::cluster_file::ClusterDefinition;
+use machine_cluster::file::ClusterDefinition;
 use machine_config::generate::cluster_id_from_machine_ca;
 use machine_config::{ClusterSecrets, ConfigBundle};
 

@@ -1,6 +1,6 @@
 //! Keeps values that came from encrypted patches out of the configs in a support archive.
 
-use machine_config::cluster_file::field_changes;
+use machine_cluster::file::field_changes;
 
 /// Starts the comment in which a rendered config lists its fields from encrypted files.
 const COMMENT_START: &str = "# Fields from encrypted files";

@@ -13,8 +13,12 @@ use serde_json::Value;
 use super::TakeoverFile;
 use crate::cluster_file::{ClusterFile, target_of};
 use crate::failure::{Failure, FailureKind};
-use crate::live::{self, EtcdClient, KubeClient, objects};
+use crate::live;
+use crate::live::EtcdClient;
+use crate::live::KubeClient;
 use crate::target::Target;
+use machine_cluster::kube_objects;
+use machine_cluster::kube_objects::is_machined_node;
 
 /// The facts about a Node that a takeover depends on.
 #[derive(Debug, Clone, Default)]
@@ -33,13 +37,13 @@ impl NodeFacts {
     fn parse(node: &Value) -> Self {
         let metadata = &node["metadata"];
         Self {
-            name: objects::name_of(node).to_owned(),
-            addresses: objects::node_addresses(node),
-            ready: objects::items(&node["status"]["conditions"])
+            name: kube_objects::name_of(node).to_owned(),
+            addresses: kube_objects::node_addresses(node),
+            ready: kube_objects::items(&node["status"]["conditions"])
                 .any(|entry| entry["type"] == "Ready" && entry["status"] == "True"),
             cordoned: node["spec"]["unschedulable"].as_bool().unwrap_or_default(),
             control_plane: metadata["labels"]["node-role.kubernetes.io/control-plane"].is_string(),
-            runs_machined: live::is_machined_node(node),
+            runs_machined: is_machined_node(node),
             verified: metadata["annotations"][live::VERIFIED_ANNOTATION].is_string(),
         }
     }

@@ -12,8 +12,10 @@ use super::plan::{CompletedSteps, RetireGoal, RetireStep};
 use crate::args::RetireArgs;
 use crate::commands::reset::confirm_by_typing;
 use crate::failure::{Failure, FailureKind};
+use crate::live::local_data;
 use crate::wait::ProgressPrinter;
 use crate::{files, live, output, tell};
+use machine_cluster::survey::local_data::LocalData;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -119,7 +121,7 @@ struct Retirement<'a> {
 struct PlannedStep {
     step: RetireStep,
     inventory: Inventory,
-    local: live::LocalData,
+    local: LocalData,
     agent: RetiringAgent,
 }
 
@@ -145,7 +147,7 @@ impl Retirement<'_> {
             .with_next_step("list the new control planes with their addresses under machines"));
         }
         // A provisioner may create a volume while the command waits for a gate or for the operator.
-        let local = Box::pin(live::local_data(&kube, &self.args.name)).await?;
+        let local = Box::pin(local_data(&kube, &self.args.name)).await?;
         let agent = RetiringAgent::connect(self.cluster, &targets, &self.args.name).await?;
         let step =
             self.goal

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::cluster_file::ClusterFile;
 use crate::failure::Failure;
 use crate::live;
-use crate::live::objects::{items, text};
+use machine_cluster::kube_objects::{items, text};
 
 /// Describes everything that CoreDNS loses when the takeover finishes with this cluster file.
 pub(super) async fn find_losses(file: &ClusterFile) -> Result<Vec<String>, Failure> {

@@ -11,9 +11,9 @@ use machine_pki::Secret;
 use serde_json::{Value, json};
 
 use crate::commands::apply::ManagedCluster;
-use crate::commands::apply::observed::{Found, Survey};
 use crate::enrol::enrol_with_certificate;
 use crate::failure::FailureKind;
+use machine_cluster::survey::{Found, Survey};
 
 const CONCURRENT_MACHINES: usize = 16;
 

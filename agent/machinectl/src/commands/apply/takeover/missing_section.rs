@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use crate::cluster_file::ClusterFile;
-use crate::commands::apply::plan::{Action, Blocker, BlockerKind, Plan};
-use crate::live::{KubeClient, is_machined_node};
+use crate::live::KubeClient;
+use machine_cluster::kube_objects::is_machined_node;
+use machine_cluster::plan::{Action, Blocker, BlockerKind, Plan};
 
 /// Blocks the creation of a cluster if the endpoint accepts the file's keys and lists old Nodes.
 pub(in crate::commands::apply) async fn block_second_cluster(file: &ClusterFile, plan: &mut Plan) {

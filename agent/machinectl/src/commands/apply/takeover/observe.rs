@@ -5,23 +5,28 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Method;
+use machine_cluster::survey::KubernetesNode;
 use machine_config::Endpoint;
 use machine_pki::TrustBundle;
 use machine_plan::render::API_SERVER_PORT;
-use machined_proto::v1::KubernetesNode;
 use serde_json::Value;
 
-use super::{
-    ApiServer, LiveCluster, LiveNode, TakeoverSettings, TakeoverSurvey, core_dns, image,
-    observe_etcd,
-};
+use super::{core_dns, image, observe_etcd};
 use crate::commands::apply::ManagedCluster;
-use crate::commands::apply::observed::Survey;
 use crate::failure::Failure;
-use crate::live::objects::{
+use crate::live;
+use crate::live::KubeClient;
+use crate::live::VERIFIED_ANNOTATION;
+use machine_cluster::kube_objects::is_machined_node;
+use machine_cluster::kube_objects::{
     control_plane_component, items, name_of, node_addresses, pod_flags, text,
 };
-use crate::live::{self, KubeClient, LocalData, VERIFIED_ANNOTATION};
+use machine_cluster::survey::Survey;
+use machine_cluster::survey::local_data::LocalData;
+use machine_cluster::survey::takeover::{
+    ApiServer, LiveCluster, LiveNode, TakeoverSettings, TakeoverSurvey,
+};
+use machine_cluster::urls::https_url;
 
 const CONCURRENT_NODES: usize = 8;
 const DNS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +58,7 @@ pub(in crate::commands::apply) async fn extend_survey(
     let refused_images = Box::pin(image::find_refusals(cluster, survey)).await;
     survey.takeover = Some(Box::new(TakeoverSurvey {
         settings: settings.clone(),
-        live,
+        live: live.map_err(Into::into),
         refused_images,
     }));
 }
@@ -81,7 +86,11 @@ async fn observe(
             node.summary.control_plane |= node.flags.contains_key("kube-apiserver");
         }
         if node.summary.control_plane {
-            node.api_server = Some(Box::pin(query_api_server(&kube, &node)).await);
+            node.api_server = Some(
+                Box::pin(query_api_server(&kube, &node))
+                    .await
+                    .map_err(Into::into),
+            );
         }
         Ok::<_, Failure>(node)
     });
@@ -108,9 +117,9 @@ async fn observe(
     .await;
     Ok(LiveCluster {
         nodes,
-        etcd,
+        etcd: etcd.map_err(Into::into),
         endpoint_addresses: resolve(endpoint).await,
-        endpoint_error,
+        endpoint_error: endpoint_error.map(Into::into),
         kube_proxy_server: Box::pin(kube_proxy_server(&kube)).await?,
         front_proxy_fingerprints: TrustBundle::from_pem([front_proxy.as_str()]).fingerprints(),
         dns_domain: kubeadm["networking"]["dnsDomain"]
@@ -134,7 +143,7 @@ pub(super) fn parse_node(object: &Value) -> LiveNode {
             ready: items(&object["status"]["conditions"])
                 .any(|condition| condition["type"] == "Ready" && condition["status"] == "True"),
             control_plane: metadata["labels"]["node-role.kubernetes.io/control-plane"].is_string(),
-            runs_machined: live::is_machined_node(object),
+            runs_machined: is_machined_node(object),
             reset_operation: text(&metadata["annotations"]["machined/reset"]).to_owned(),
         },
         uid: text(&metadata["uid"]).to_owned(),
@@ -159,7 +168,7 @@ pub(super) async fn query_api_server(
         .ok_or_else(|| {
             Failure::unreachable(format!("the Node {} has no IP address", node.summary.name))
         })?;
-    let url = live::https_url(address, port.unwrap_or(API_SERVER_PORT));
+    let url = https_url(address, port.unwrap_or(API_SERVER_PORT));
     let kube = kube.at(&url)?;
     let (status, checks) = kube.request(Method::GET, "/readyz?verbose", None).await?;
     if status != 200 {

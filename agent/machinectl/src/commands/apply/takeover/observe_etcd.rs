@@ -2,15 +2,17 @@
 //! queried through an agent, because their firewall may not admit the workstation to etcd.
 
 use futures_util::future::join_all;
+use machine_cluster::survey::EtcdMember;
 use machine_config::Endpoint;
 use machine_plan::render::ETCD_CLIENT_PORT;
-use machined_proto::v1::EtcdMember;
 
-use super::{LiveEtcd, LiveNode, TakeoverSettings, stored_data};
+use super::stored_data;
 use crate::cluster_file::ClusterFile;
-use crate::commands::apply::observed::Survey;
 use crate::failure::Failure;
 use crate::live::{self, EtcdClient};
+use machine_cluster::survey::Survey;
+use machine_cluster::survey::takeover::{LiveEtcd, LiveNode, TakeoverSettings};
+use machine_cluster::urls::host_of;
 
 pub(super) async fn observe(
     file: &ClusterFile,
@@ -115,7 +117,7 @@ async fn query_member(
     for url in member
         .client_urls
         .iter()
-        .filter(|url| !live::host_of(url).is_some_and(is_local))
+        .filter(|url| !host_of(url).is_some_and(is_local))
     {
         match client.status(url).await {
             Ok(status) if status.leader == 0 => {
@@ -123,8 +125,6 @@ async fn query_member(
             }
             Ok(status) => {
                 found.silent.clear();
-                found.leader = status.leader == member.id;
-                found.applied_index = status.applied_index;
                 return (found, Some(status.version));
             }
             Err(failure) => found.silent = failure.message,

@@ -6,15 +6,15 @@ use http::Method;
 use machined_proto::v1::EtcdSnapshotRequest;
 use serde_json::json;
 
-use super::TakeoverSurvey;
 use super::observe::parse_node;
 use crate::commands::apply::execute::Executor;
 use crate::commands::etcd::receive_snapshot;
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile, FilePermissions};
-use crate::live::objects::text;
 use crate::live::{self, EtcdClient};
 use crate::wait::ProgressPrinter;
+use machine_cluster::kube_objects::text;
+use machine_cluster::survey::takeover::TakeoverSurvey;
 
 impl Executor<'_> {
     pub(super) fn takeover(&self) -> Result<&TakeoverSurvey, Failure> {

@@ -4,9 +4,9 @@
 use machine_config::{EncryptionRules, MachineConfig};
 use zeroize::Zeroize;
 
-use super::KeyMismatch;
 use crate::failure::Failure;
 use crate::live::{EtcdClient, EtcdEntry};
+use machine_cluster::survey::takeover::KeyMismatch;
 
 /// The number of oldest, and of newest, objects that are read of each resource.
 const SAMPLE_SIZE: usize = 4;

@@ -10,9 +10,12 @@ use serde_json::json;
 use super::observe::{parse_node, query_api_server};
 use crate::commands::apply::execute::Executor;
 use crate::failure::Failure;
-use crate::live::objects::text;
-use crate::live::{self, KubeClient, VERIFIED_ANNOTATION};
+use crate::live;
+use crate::live::KubeClient;
+use crate::live::VERIFIED_ANNOTATION;
 use crate::wait::{PollOutcome, ProgressPrinter};
+use machine_cluster::kube_objects::is_machined_node;
+use machine_cluster::kube_objects::text;
 
 const TEST_OBJECT: &str = "machined-takeover-check";
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
@@ -74,7 +77,7 @@ impl Executor<'_> {
 
 async fn verify(kube: &KubeClient, name: &str, others: &[KubeClient]) -> Result<(), Failure> {
     let node_path = format!("/api/v1/nodes/{name}");
-    let node = kube.get(&node_path).await?.filter(live::is_machined_node);
+    let node = kube.get(&node_path).await?.filter(is_machined_node);
     let node = parse_node(
         &node.ok_or_else(|| Failure::failed(format!("the Node {name} is not registered")))?,
     );

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_config::cluster_file::ClusterDefinition;
+use machine_cluster::file::ClusterDefinition;
 use machine_config::generate::{
     GenerateError, cluster_id_from_machine_ca, generate_successor_secrets,
     replace_signing_keys_in_yaml, with_signing_keys_of,

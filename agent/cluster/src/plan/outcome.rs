@@ -1,0 +1,65 @@
+//! The conclusions that `diff` and `apply` draw from a finished plan.
+
+use super::{Action, Blocker, BlockerKind, Plan, Step};
+use crate::survey::{Survey, SurveyedMachine};
+
+impl Plan {
+    /// Whether the cluster differs from its file.
+    pub fn differs(&self, survey: &Survey) -> bool {
+        let mut configured = survey
+            .machines
+            .iter()
+            .filter_map(SurveyedMachine::configured);
+        self.has_changes()
+            || self.holds_workers
+            || !self.blockers.is_empty()
+            || configured.any(|machine| !machine.not_applied.is_empty())
+    }
+
+    /// Returns the blocker that reports an outdated secrets file, which also fails `diff`.
+    pub fn outdated_secrets(&self) -> Option<&Blocker> {
+        let mut blockers = self.blockers.iter();
+        blockers.find(|blocker| blocker.kind == BlockerKind::SecretsOutdated)
+    }
+
+    /// Returns the advice for continuing without an unhealthy machine, if other machines have steps.
+    pub fn bypass_hint(&self, unhealthy: &str) -> Option<String> {
+        let changes = self.steps.iter().filter(|step| step.action != Action::Wait);
+        let mut names: Vec<_> = changes
+            .filter_map(|step| step.machine.as_deref())
+            .filter(|name| *name != unhealthy)
+            .collect();
+        names.sort_unstable();
+        names.dedup();
+        (!names.is_empty()).then(|| {
+            crate::command!(
+                "if the pending changes did not break {}, continue without that machine: machinectl apply -n {}",
+                unhealthy,
+                names.join(",")
+            )
+        })
+    }
+}
+
+impl Step {
+    /// Returns the machine's newest config generation, if this step updates or resets a machine that
+    /// has received more configs since the `reviewed` survey than the `own_updates` of this run.
+    pub fn unreviewed_generation(
+        &self,
+        reviewed: &Survey,
+        current: &Survey,
+        own_updates: usize,
+    ) -> Option<u64> {
+        // A machine that this run enrols starts with generation 1.
+        let newest_in = |survey: &Survey| {
+            let found = self
+                .machine_in(survey)
+                .and_then(SurveyedMachine::configured);
+            found.map_or(1, |found| found.newest_generation)
+        };
+        let newest = newest_in(current);
+        let is_unreviewed = matches!(self.action, Action::UpdateConfig | Action::Reset)
+            && newest > newest_in(reviewed) + own_updates as u64;
+        is_unreviewed.then_some(newest)
+    }
+}

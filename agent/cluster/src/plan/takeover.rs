@@ -1,0 +1,254 @@
+//! Adds the steps of a takeover to a plan, and decides which findings block the plan.
+
+mod health;
+mod machines;
+mod security;
+mod settings;
+
+use super::{Action, Blocker, BlockerKind, Phase, Plan, Planner, Step, Survey};
+use crate::survey::takeover::QueryError;
+use crate::survey::takeover::TakeoverSurvey;
+
+impl Planner<'_> {
+    /// Plans the test of each new control plane that has joined but has not passed the test.
+    pub(super) fn plan_takeover_verification(&mut self) {
+        let survey = self.survey;
+        let Some(takeover) = survey
+            .takeover
+            .as_deref()
+            .filter(|found| found.live.is_ok())
+        else {
+            return;
+        };
+        // No machine joins before the test, even if -n leaves the untested control plane out.
+        let machines = if self.plan.has_action(&[Action::Enrol]) {
+            survey.machines.iter().collect()
+        } else {
+            self.selected()
+        };
+        for machine in machines {
+            let is_verified = takeover
+                .node(&machine.name)
+                .is_some_and(|node| node.is_verified);
+            if machine.is_configured_control_plane() && !is_verified {
+                self.add(Phase::VerifyTakeover, Action::VerifyTakeover, machine);
+            }
+        }
+    }
+
+    /// Must run last: it needs the sorted steps, and replaces advice that is wrong in a takeover.
+    pub(super) fn plan_takeover(&mut self) {
+        let survey = self.survey;
+        let found = match survey.takeover.as_deref() {
+            Some(takeover) => {
+                self.surround_control_plane_joins();
+                self.plan
+                    .unlisted
+                    .retain(|name| takeover.settings.section.machine(name).is_none());
+                self.takeover_blockers(takeover)
+            }
+            None => finish_blocker(survey).into_iter().collect(),
+        };
+        self.plan.blockers.retain(|other| {
+            !found.iter().any(|own| match own.kind {
+                BlockerKind::TakeoverNotRetired => own.machine == other.machine,
+                _ => other.kind == BlockerKind::NamesUnknown,
+            })
+        });
+        self.plan.blockers.splice(..0, found);
+    }
+
+    /// Puts a snapshot before the enrolment of each control plane, and a test after it.
+    fn surround_control_plane_joins(&mut self) {
+        for step in std::mem::take(&mut self.plan.steps) {
+            let machine = step.machine_in(self.survey);
+            if step.action == Action::Enrol
+                && machine.is_some_and(|machine| machine.role.is_control_plane())
+            {
+                let actions = [Action::SaveSnapshot, Action::Enrol, Action::VerifyTakeover];
+                self.plan.steps.extend(actions.map(|action| Step {
+                    action,
+                    ..step.clone()
+                }));
+            } else {
+                self.plan.steps.push(step);
+            }
+        }
+    }
+
+    fn takeover_blockers(&mut self, takeover: &TakeoverSurvey) -> Vec<Blocker> {
+        let (survey, plan) = (self.survey, &self.plan);
+        let mut blockers = self.forbidden_requests(takeover);
+        blockers.extend(machines::check_steps(survey, takeover, plan));
+        // An undo must work although the file is wrong.
+        let only_removes =
+            plan.has_action(&[Action::Reset, Action::RemoveEtcdMember, Action::DeleteNode])
+                && !plan.has_action(&[Action::Enrol, Action::UpdateConfig]);
+        // An earlier step may repair the cluster. Its health is checked again before the join.
+        let needs_health = plan.steps.first().is_none_or(|step| {
+            matches!(
+                step.action,
+                Action::SaveSnapshot | Action::Enrol | Action::VerifyTakeover
+            )
+        }) || (takeover.live.is_err() && !plan.has_changes());
+        if let Some(failure) = comparison_failure(takeover)
+            && !needs_health
+            && plan.has_action(&[Action::UpdateConfig])
+        {
+            blockers.push(blocker(BlockerKind::TakeoverUnreachable,
+format!("cannot compare the new configs with the old control planes: {}", failure.message),
+"restore access to the Kubernetes API and etcd; if that needs a config change, write the config with machinectl render --machine-config NAME, and send it with machinectl apply-config",
+));
+        }
+        let mut warnings = settings::warnings(takeover);
+        for (blocks, findings) in [
+            (!only_removes, settings::check(takeover)),
+            (needs_health, machines::check_list(survey, takeover)),
+            (needs_health, health::check(survey, takeover)),
+        ] {
+            if blocks {
+                blockers.extend(findings);
+            } else {
+                warnings.extend(findings.into_iter().map(|finding| finding.message));
+            }
+        }
+        self.plan.warnings.extend(warnings);
+        blockers
+    }
+
+    fn forbidden_requests(&self, takeover: &TakeoverSurvey) -> Vec<Blocker> {
+        let (goal, mut found) = (self.goal, Vec::new());
+        if goal.bootstrap {
+            found.push(blocker(
+                BlockerKind::TakeoverBootstrap,
+                "--bootstrap is refused during a takeover, because it would start a second, empty cluster",
+                "omit --bootstrap; new machines join the running cluster",
+            ));
+        }
+        let etcd_minors = goal.etcd_minor.zip(takeover.settings.section.etcd_minor);
+        if etcd_minors.is_some_and(|(wanted, pinned)| wanted != pinned)
+            || self
+                .plan
+                .rollout
+                .as_ref()
+                .is_some_and(|target| target.kubernetes_minor.or(target.etcd_minor).is_some())
+        {
+            found.push(blocker(
+                BlockerKind::TakeoverVersion,
+                "the minor versions of Kubernetes and etcd cannot change during a takeover",
+                "restore cluster.kubernetesVersion and remove rollout.etcd; upgrade after the takeover is finished",
+            ));
+        }
+        let removed = self
+            .plan
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::RemoveEtcdMember);
+        let has_one_member = self.survey.members.iter().flatten().count() == removed.count() + 1;
+        if has_one_member && self.plan.has_action(&[Action::SaveSnapshot]) && !goal.allow_two_voters
+        {
+            found.push(blocker(
+                BlockerKind::TakeoverTwoVoters,
+                "the join takes etcd from one voter to two; the Kubernetes API then stops if either machine fails",
+                "to accept this until a third control plane joins or the old one is retired, add --allow-two-voters",
+            ));
+        }
+        found
+    }
+}
+
+/// Returns why the file cannot be compared with the old API servers' flags, or with the data in etcd
+/// that they must be able to decrypt.
+fn comparison_failure(takeover: &TakeoverSurvey) -> Option<&QueryError> {
+    match &takeover.live {
+        Err(failure) => Some(failure),
+        Ok(live) if takeover.old_nodes().any(|node| node.summary.control_plane) => {
+            live.etcd.as_ref().err()
+        }
+        Ok(_) => None,
+    }
+}
+
+/// Refuses to remove `cluster.takeover` from the machines while an old Node or etcd member exists,
+/// or if CoreDNS would break.
+fn finish_blocker(survey: &Survey) -> Option<Blocker> {
+    if !survey.has_machine_in_takeover() {
+        return None;
+    }
+    let (nodes, members) = match (&survey.nodes, &survey.members) {
+        (Ok(nodes), Ok(members)) => (nodes, members),
+        (Err(why), _) | (_, Err(why)) => {
+            return Some(blocker(
+                BlockerKind::TakeoverUnreachable,
+                format!(
+                    "cannot finish the takeover, because the Nodes or etcd members are unknown: {why}"
+                ),
+                "check the control planes with machinectl health; if a config needs a repair first, send it with machinectl apply-config",
+            ));
+        }
+    };
+    let nodes = nodes.iter().filter(|node| !node.runs_machined);
+    let members = members
+        .iter()
+        .filter(|member| !survey.runs_machined(&member.name));
+    let old: Vec<_> = nodes
+        .map(|node| format!("Node {}", node.name))
+        .chain(members.map(health::describe_member))
+        .collect();
+    if old.is_empty() {
+        return core_dns_blocker(survey);
+    }
+    Some(blocker(
+        BlockerKind::TakeoverUnfinished,
+        format!(
+            "cannot finish the takeover while old machines are in the cluster: {}",
+            old.join(", ")
+        ),
+        "restore cluster.takeover, and remove each old machine with machinectl takeover retire NAME",
+    ))
+}
+
+fn core_dns_blocker(survey: &Survey) -> Option<Blocker> {
+    match &survey.core_dns_losses {
+        Ok(losses) if losses.is_empty() => None,
+        Ok(losses) => Some(blocker(
+            BlockerKind::TakeoverDns,
+            format!(
+                "finishing the takeover replaces CoreDNS, which would lose {}",
+                losses.join(", ")
+            ),
+            "to keep your CoreDNS, set cluster.dns.enabled to false; otherwise remove these additions from the Corefile and from the Deployment kube-system/coredns",
+        )),
+        Err(why) => Some(blocker(
+            BlockerKind::TakeoverUnreachable,
+            format!(
+                "cannot finish the takeover, because the old CoreDNS cannot be examined: {why}"
+            ),
+            "check that this workstation can reach the Kubernetes API",
+        )),
+    }
+}
+
+fn blocker(kind: BlockerKind, message: impl Into<String>, next: impl Into<String>) -> Blocker {
+    Blocker {
+        kind,
+        machine: None,
+        message: message.into(),
+        next: next.into(),
+    }
+}
+
+impl Blocker {
+    fn on(self, machine: &str) -> Self {
+        Self {
+            machine: Some(machine.to_owned()),
+            ..self
+        }
+    }
+}
+
+impl Plan {
+    fn has_action(&self, actions: &[Action]) -> bool {
+        self.steps.iter().any(|step| actions.contains(&step.action))
+    }
+}
