@@ -7,8 +7,14 @@ mod mistakes;
 mod rollout_warnings;
 mod takeover;
 
+use std::collections::BTreeSet;
+
+use machine_config::{Architecture, Role};
+
 use super::*;
+use crate::file::MachineState;
 use crate::survey::{ConfigDifference, ConfiguredMachine};
+use crate::survey::{ConfigState, Found, SurveyedMachine};
 
 /// A cluster and the command that is planned for it. A name's first letter gives the role.
 struct World {

@@ -1,8 +1,9 @@
 //! Blocks the steps that would cost a machine its installation, or the cluster its endpoint.
 
-use super::MOVE_ENDPOINT_HINT;
-use super::{Blocker, BlockerKind, ClusterState, Planner};
-use crate::survey::Found;
+use super::{Findings, Review};
+use crate::plan::inputs::ClusterState;
+use crate::plan::{Blocker, BlockerKind, MOVE_ENDPOINT_HINT};
+use crate::survey::{Found, SurveyedMachine};
 
 impl Blocker {
     /// Returns the refusal to install a machine on which `disks` have an installation.
@@ -21,47 +22,41 @@ impl Blocker {
     }
 }
 
-impl Planner<'_> {
-    /// Must run after the other checks, because it withdraws their advice to pass `--replace` or
-    /// `--bootstrap`.
-    pub(super) fn check_installations(&mut self) {
-        let survey = self.survey;
+impl Review<'_> {
+    pub(super) fn check_installations(&self, found: &mut Findings) {
+        let survey = self.inputs.survey;
         for machine in &survey.machines {
             let (name, Found::InstalledInInstaller { disks }) = (&machine.name, &machine.found)
             else {
                 continue;
             };
-            let may_have_cluster =
-                machine.role.holds_ca_keys() && self.state != ClusterState::Running;
             let is_enrolled = machine.is_present() && self.has_step_for(name);
-            if !is_enrolled && !may_have_cluster {
+            if !is_enrolled && !self.may_have_cluster(machine) {
                 continue;
             }
             let blocker = Blocker::already_installed(name, disks);
-            if self.goal.erase_installation.contains(name) {
-                self.plan.warnings.push(format!(
+            if self.inputs.goal.erase_installation.contains(name) {
+                found.warn(format!(
                     "{}; installing ERASES the disks that machine.install selects",
                     blocker.message
                 ));
                 continue;
             }
-            self.plan.blockers.retain(|other| match other.kind {
-                BlockerKind::ClusterLost | BlockerKind::NeedsBootstrap => !may_have_cluster,
-                BlockerKind::NameTaken | BlockerKind::NamesUnknown => {
-                    other.machine != blocker.machine
-                }
-                _ => true,
-            });
-            self.plan.blockers.push(blocker);
+            found.blockers.push(blocker);
         }
     }
 
-    pub(super) fn check_endpoint(&mut self) {
-        let goal = self.goal;
+    /// Whether the machine's disks may hold the only copy of the cluster's data.
+    pub(super) fn may_have_cluster(&self, machine: &SurveyedMachine) -> bool {
+        machine.role.holds_ca_keys() && self.inputs.state != ClusterState::Running
+    }
+
+    pub(super) fn check_endpoint(&self, found: &mut Findings) {
+        let goal = self.inputs.goal;
         for name in &goal.removed_endpoints {
             if self.has_step_for(name) {
                 let message = format!("cannot remove {name}: it is the Kubernetes API endpoint");
-                self.block(
+                found.block(
                     BlockerKind::EndpointRemoved,
                     Some(name.as_str()),
                     message,
@@ -72,15 +67,16 @@ impl Planner<'_> {
     }
 
     /// Nodes use an old endpoint until they reboot, so one run cannot both move and reset it.
-    pub(super) fn check_previous_endpoint(&mut self) {
-        let survey = self.survey;
+    pub(super) fn check_previous_endpoint(&self, found: &mut Findings) {
+        let survey = self.inputs.survey;
         let in_use = survey.machines.iter().find_map(|user| {
             let name = user.configured()?.removed_endpoint.as_deref()?;
             let is_reset = survey.machine(name)?.configured().is_some() && self.has_step_for(name);
-            (is_reset && !self.goal.removed_endpoints.contains(name)).then_some((name, &user.name))
+            (is_reset && !self.inputs.goal.removed_endpoints.contains(name))
+                .then_some((name, &user.name))
         });
         if let Some((name, user)) = in_use {
-            self.block(
+            found.block(
                 BlockerKind::EndpointRemoved,
                 Some(name),
                 format!("cannot remove {name}: {user} still uses it as the Kubernetes API endpoint"),

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Blocker, BlockerKind, Plan, Planner, Survey, SurveyedMachine};
+use super::{Findings, Review};
 use crate::chart_record::ChartRecord;
+use crate::plan::{Action, Blocker, BlockerKind, Plan};
+use crate::survey::{Survey, SurveyedMachine};
 
-impl Planner<'_> {
+impl Review<'_> {
     /// A chart may leave the file only after a control plane has applied `state: released`.
-    pub(super) fn check_dropped_charts(&mut self) {
-        let survey = self.survey;
-        if !self.plan.configures_control_plane(survey) {
+    pub(super) fn check_dropped_charts(&self, found: &mut Findings) {
+        let survey = self.inputs.survey;
+        if !self.draft.plan.configures_control_plane(survey) {
             return;
         }
         let mut dropped = BTreeMap::new();
@@ -21,7 +23,7 @@ impl Planner<'_> {
             for record in machine
                 .charts
                 .iter()
-                .filter(|record| !self.goal.charts.contains(&record.name))
+                .filter(|record| !self.inputs.goal.charts.contains(&record.name))
             {
                 let (all_released, any_healthy) =
                     dropped.entry(&record.name).or_insert((true, false));
@@ -42,7 +44,7 @@ impl Planner<'_> {
                 ),
             };
             let message = format!("chart {name} is missing from the cluster file, but {reason}");
-            self.block(BlockerKind::ChartDropped, None, message, next);
+            found.block(BlockerKind::ChartDropped, None, message, next);
         }
     }
 }

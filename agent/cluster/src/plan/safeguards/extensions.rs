@@ -1,49 +1,41 @@
-//! Plans the delivery of extension files, and refuses a config whose extension no machine could get.
+//! Blocks a config whose extension no machine could get, and a reboot into extensions that have failed.
 
-use super::{Action, BlockerKind, Phase, Planner};
+use super::{Findings, Review};
+use crate::plan::{Action, BlockerKind};
 use crate::survey::SurveyedMachine;
 
-impl Planner<'_> {
-    /// The files follow the configs, because a config may bring the key that has signed them.
-    pub(super) fn plan_extensions(&mut self, configs_are_deferred: bool) {
-        let phase = if configs_are_deferred {
-            Phase::ExtensionsAfterRollout
-        } else {
-            Phase::Extensions
-        };
+impl Review<'_> {
+    pub(super) fn check_missing_extensions(&self, found: &mut Findings) {
         // A new OS version needs other files, and the rollout's preflight checks ask for those.
         let changes_os = self
+            .draft
             .plan
             .rollout
             .as_ref()
             .is_some_and(|target| target.release.is_some());
         let control_planes = self
+            .inputs
             .survey
             .machines
             .iter()
             .filter(|machine| machine.role.is_control_plane());
         let shared = control_planes
             .filter_map(SurveyedMachine::configured)
-            .flat_map(|found| &found.extensions.stored);
-        let available: Vec<_> = shared.chain(&self.goal.extension_files).collect();
-        for machine in self
-            .selected()
-            .into_iter()
-            .filter(|machine| machine.is_present())
-        {
-            let found = machine.configured().map(|found| &found.extensions);
-            if found.is_some_and(|found| !found.to_send.is_empty()) {
-                self.add(phase, Action::SendExtensions, machine);
-            }
-            let level = found.and_then(|found| found.level.as_ref());
+            .flat_map(|own| &own.extensions.stored);
+        let available: Vec<_> = shared.chain(&self.inputs.goal.extension_files).collect();
+        for machine in self.inputs.selected_present() {
+            let own = machine.configured().map(|own| &own.extensions);
+            let level = own.and_then(|own| own.level.as_ref());
             let is_missing = |wanted: &&String| {
                 let mut builds = available
                     .iter()
                     .copied()
-                    .chain(found.into_iter().flat_map(|found| &found.stored));
-                !builds.any(|(name, own)| name == *wanted && level.is_none_or(|level| level == own))
+                    .chain(own.into_iter().flat_map(|own| &own.stored));
+                !builds.any(|(name, built_for)| {
+                    name == *wanted && level.is_none_or(|level| level == built_for)
+                })
             };
-            let is_known = machine.awaits_enrolment() || (found.is_some() && !changes_os);
+            let is_known = machine.awaits_enrolment() || (own.is_some() && !changes_os);
             if let Some(name) = machine
                 .wanted_extensions
                 .iter()
@@ -53,7 +45,7 @@ impl Planner<'_> {
                 let for_level = level
                     .map(|level| format!(" for its level {level}"))
                     .unwrap_or_default();
-                self.block(
+                found.block(
                     BlockerKind::MissingExtension,
                     Some(&machine.name),
                     format!("the config of {} names the extension {name}, but there is no file of it{for_level}", machine.name),
@@ -64,19 +56,15 @@ impl Planner<'_> {
     }
 
     /// Keeps a second run from rebooting more machines into extensions that have failed on one.
-    pub(super) fn check_failed_extensions(&mut self) {
-        for machine in self
-            .selected()
-            .into_iter()
-            .filter(|machine| machine.is_present())
-        {
-            let Some(found) = machine.configured().map(|found| &found.extensions) else {
+    pub(super) fn check_failed_extensions(&self, found: &mut Findings) {
+        for machine in self.inputs.selected_present() {
+            let Some(own) = machine.configured().map(|own| &own.extensions) else {
                 continue;
             };
-            let Some(why) = found
+            let Some(why) = own
                 .refusal
                 .as_ref()
-                .filter(|_| !found.will_change && machine.difference().is_none())
+                .filter(|_| !own.will_change && machine.difference().is_none())
             else {
                 continue;
             };
@@ -85,20 +73,21 @@ impl Planner<'_> {
                 machine.name
             );
             if self
+                .draft
                 .plan
                 .steps
                 .iter()
                 .any(|step| step.action == Action::Reboot)
             {
                 let next = "provide another build of the extension, remove its name from the config, or select other machines with -n";
-                return self.block(
+                return found.block(
                     BlockerKind::ExtensionsFailed,
                     Some(&machine.name),
                     message,
                     next,
                 );
             }
-            self.plan.warnings.push(message);
+            found.warn(message);
         }
     }
 }

@@ -1,18 +1,21 @@
 //! Blocks a cluster file or a secrets file that would undo a later change.
 
-use super::{Action, Blocker, BlockerKind, Planner, Survey};
+use super::{Findings, Review};
+use crate::plan::{Action, Blocker, BlockerKind};
+use crate::survey::Survey;
 
-impl Planner<'_> {
+impl Review<'_> {
     /// A config update is compared with its own machine. A reset or an enrolment is compared with all
     /// machines, because the commit that it would undo may have left that machine's config unchanged.
-    pub(super) fn check_revision(&mut self) {
-        let survey = self.survey;
+    pub(super) fn check_revision(&self, found: &mut Findings) {
+        let survey = self.inputs.survey;
         let compares_all = self
+            .draft
             .plan
             .steps
             .iter()
             .any(|step| matches!(step.action, Action::Reset | Action::Enrol));
-        let mut compared = self.selected();
+        let mut compared = self.inputs.selected();
         compared.retain(|machine| machine.difference().is_some());
         if compares_all {
             compared = survey.machines.iter().collect();
@@ -24,28 +27,29 @@ impl Planner<'_> {
             return;
         };
         let stored = format!("the config of {name} comes from the cluster file of {newest}");
-        match self.goal.revision {
-            Some(own) if own < newest && !self.goal.allow_older_revision => self.block(
+        match self.inputs.goal.revision {
+            Some(own) if own < newest && !self.inputs.goal.allow_older_revision => found.block(
                 BlockerKind::OlderRevision,
                 Some(name),
                 format!("{stored}, but this file is from {own}"),
                 "check out the newest commit; to undo the newer changes, revert them in a new commit or add --allow-older-revision",
             ),
             Some(_) => {}
-            None => self.plan.warnings.push(format!(
+            None => found.warn(format!(
                 "{stored}, and this file may be older because Git reports no commit for it; use a Git checkout, or pass --revision-time"
             )),
         }
     }
 
-    pub(super) fn check_revocations(&mut self) {
+    pub(super) fn check_revocations(&self, found: &mut Findings) {
         let dropping = self
+            .inputs
             .selected()
             .into_iter()
             .find(|machine| machine.difference().is_some_and(|one| one.drops_revocation));
-        if let Some(machine) = dropping.filter(|_| !self.goal.drop_revocations) {
+        if let Some(machine) = dropping.filter(|_| !self.inputs.goal.drop_revocations) {
             let name = machine.name.as_str();
-            self.block(
+            found.block(
                 BlockerKind::RevocationDropped,
                 Some(name),
                 format!("{name} would accept revoked client certificates again"),

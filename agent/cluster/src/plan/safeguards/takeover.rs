@@ -1,84 +1,29 @@
-//! Adds the steps of a takeover to a plan, and decides which findings block the plan.
+//! Decides which findings about a takeover block the plan.
 
 mod health;
 mod machines;
 mod security;
 mod settings;
 
-use super::{Action, Blocker, BlockerKind, Phase, Plan, Planner, Step, Survey};
+use super::{Findings, Review};
+use crate::plan::{Action, Blocker, BlockerKind, Plan};
+use crate::survey::Survey;
 use crate::survey::takeover::QueryError;
 use crate::survey::takeover::TakeoverSurvey;
 
-impl Planner<'_> {
-    /// Plans the test of each new control plane that has joined but has not passed the test.
-    pub(super) fn plan_takeover_verification(&mut self) {
-        let survey = self.survey;
-        let Some(takeover) = survey
-            .takeover
-            .as_deref()
-            .filter(|found| found.live.is_ok())
-        else {
-            return;
-        };
-        // No machine joins before the test, even if -n leaves the untested control plane out.
-        let machines = if self.plan.has_action(&[Action::Enrol]) {
-            survey.machines.iter().collect()
-        } else {
-            self.selected()
-        };
-        for machine in machines {
-            let is_verified = takeover
-                .node(&machine.name)
-                .is_some_and(|node| node.is_verified);
-            if machine.is_configured_control_plane() && !is_verified {
-                self.add(Phase::VerifyTakeover, Action::VerifyTakeover, machine);
-            }
+impl Review<'_> {
+    pub(super) fn check_takeover(&self, found: &mut Findings) {
+        let survey = self.inputs.survey;
+        match survey.takeover.as_deref() {
+            Some(takeover) => self.check_running_takeover(takeover, found),
+            None => found.blockers.extend(finish_blocker(survey)),
         }
     }
 
-    /// Must run last: it needs the sorted steps, and replaces advice that is wrong in a takeover.
-    pub(super) fn plan_takeover(&mut self) {
-        let survey = self.survey;
-        let found = match survey.takeover.as_deref() {
-            Some(takeover) => {
-                self.surround_control_plane_joins();
-                self.plan
-                    .unlisted
-                    .retain(|name| takeover.settings.section.machine(name).is_none());
-                self.takeover_blockers(takeover)
-            }
-            None => finish_blocker(survey).into_iter().collect(),
-        };
-        self.plan.blockers.retain(|other| {
-            !found.iter().any(|own| match own.kind {
-                BlockerKind::TakeoverNotRetired => own.machine == other.machine,
-                _ => other.kind == BlockerKind::NamesUnknown,
-            })
-        });
-        self.plan.blockers.splice(..0, found);
-    }
-
-    /// Puts a snapshot before the enrolment of each control plane, and a test after it.
-    fn surround_control_plane_joins(&mut self) {
-        for step in std::mem::take(&mut self.plan.steps) {
-            let machine = step.machine_in(self.survey);
-            if step.action == Action::Enrol
-                && machine.is_some_and(|machine| machine.role.is_control_plane())
-            {
-                let actions = [Action::SaveSnapshot, Action::Enrol, Action::VerifyTakeover];
-                self.plan.steps.extend(actions.map(|action| Step {
-                    action,
-                    ..step.clone()
-                }));
-            } else {
-                self.plan.steps.push(step);
-            }
-        }
-    }
-
-    fn takeover_blockers(&mut self, takeover: &TakeoverSurvey) -> Vec<Blocker> {
-        let (survey, plan) = (self.survey, &self.plan);
-        let mut blockers = self.forbidden_requests(takeover);
+    fn check_running_takeover(&self, takeover: &TakeoverSurvey, found: &mut Findings) {
+        let (survey, plan) = (self.inputs.survey, self.plan);
+        let Findings { blockers, warnings } = found;
+        blockers.extend(self.forbidden_requests(takeover));
         blockers.extend(machines::check_steps(survey, takeover, plan));
         // An undo must work although the file is wrong.
         let only_removes =
@@ -100,7 +45,7 @@ format!("cannot compare the new configs with the old control planes: {}", failur
 "restore access to the Kubernetes API and etcd; if that needs a config change, write the config with machinectl render --machine-config NAME, and send it with machinectl apply-config",
 ));
         }
-        let mut warnings = settings::warnings(takeover);
+        warnings.extend(settings::warnings(takeover));
         for (blocks, findings) in [
             (!only_removes, settings::check(takeover)),
             (needs_health, machines::check_list(survey, takeover)),
@@ -112,12 +57,10 @@ format!("cannot compare the new configs with the old control planes: {}", failur
                 warnings.extend(findings.into_iter().map(|finding| finding.message));
             }
         }
-        self.plan.warnings.extend(warnings);
-        blockers
     }
 
     fn forbidden_requests(&self, takeover: &TakeoverSurvey) -> Vec<Blocker> {
-        let (goal, mut found) = (self.goal, Vec::new());
+        let (goal, mut found) = (self.inputs.goal, Vec::new());
         if goal.bootstrap {
             found.push(blocker(
                 BlockerKind::TakeoverBootstrap,
@@ -144,7 +87,8 @@ format!("cannot compare the new configs with the old control planes: {}", failur
             .steps
             .iter()
             .filter(|step| step.action == Action::RemoveEtcdMember);
-        let has_one_member = self.survey.members.iter().flatten().count() == removed.count() + 1;
+        let has_one_member =
+            self.inputs.survey.members.iter().flatten().count() == removed.count() + 1;
         if has_one_member && self.plan.has_action(&[Action::SaveSnapshot]) && !goal.allow_two_voters
         {
             found.push(blocker(
@@ -244,11 +188,5 @@ impl Blocker {
             machine: Some(machine.to_owned()),
             ..self
         }
-    }
-}
-
-impl Plan {
-    fn has_action(&self, actions: &[Action]) -> bool {
-        self.steps.iter().any(|step| actions.contains(&step.action))
     }
 }

@@ -1,0 +1,45 @@
+//! Warns about steps that are held back, and about `rollout` fields that have no effect on the plan.
+
+use machine_plan::formats::api_states::RolloutPhase;
+
+use super::{Findings, Review};
+use crate::plan::{Action, Step};
+
+impl Review<'_> {
+    pub(super) fn warn_about_held_workers(&self, found: &mut Findings) {
+        let Some(lost) = self
+            .inputs
+            .lost_worker()
+            .filter(|_| self.plan.holds_workers)
+        else {
+            return;
+        };
+        if self.draft.plan.rollout.is_some() {
+            found.warn("the rollout is not started until the workers can be updated".to_owned());
+        }
+        found.warn(format!(
+            "healthy workers are not updated while the state of {} is unknown, because the same change may have broken that machine; repair it, set state: gone, or select the other machines with -n",
+            lost.name
+        ));
+    }
+
+    pub(super) fn warn_about_changed_gates(&self, found: &mut Findings) {
+        let has_ended = matches!(
+            self.inputs.survey.rollout,
+            None | Some(RolloutPhase::Done | RolloutPhase::Aborted)
+        );
+        let running = self.inputs.survey.upgrade_gates.as_ref();
+        if !has_ended && running.is_some_and(|gates| *gates != self.inputs.goal.gates) {
+            let warning = "the rollout in progress keeps the gates that it started with, which differ from rollout.waitFor; to use the file's gates, run machinectl rollout abort, then machinectl apply";
+            found.warn(warning.to_owned());
+        }
+    }
+
+    pub(super) fn warn_about_ignored_windows(&self, found: &mut Findings) {
+        let goes_down = |step: &Step| matches!(step.action, Action::Reboot | Action::Reset);
+        if self.inputs.goal.has_maintenance_windows && self.plan.steps.iter().any(goes_down) {
+            let warning = "rollout.maintenanceWindows applies only to rollouts; the reboots and resets of this plan do not wait for a window";
+            found.warn(warning.to_owned());
+        }
+    }
+}
