@@ -26,6 +26,10 @@ mod tests;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use machine_config::foreign_files::CLUSTER_KIND;
+use machine_config::types::Role;
+use machine_config::yaml::YamlNode;
+
 pub use changes::{FieldChange, field_changes, stored_kubernetes_version};
 pub use charts::{ChartEntry, ChartSource, ChartState, ChartValues};
 pub use extract::{ClusterOutline, OutlineMachine};
@@ -34,10 +38,6 @@ pub use release::{ReleaseFileReference, ReleaseReference};
 pub use render::RenderedConfig;
 pub use schema::cluster_file_json_schema;
 pub use sources::{ClusterFileProblem, HiddenValues, SourceLocation};
-
-use machine_config::foreign_files::CLUSTER_KIND;
-use machine_config::types::Role;
-use machine_config::yaml::YamlNode;
 
 /// A parsed cluster file, with all the files that it includes.
 pub struct ClusterDefinition {

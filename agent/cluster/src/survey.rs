@@ -5,15 +5,14 @@ pub mod takeover;
 
 use std::collections::BTreeSet;
 
-use crate::file::{FieldChange, MachineState};
 use jiff::Timestamp;
-use machine_config::{Role, RotationScope};
+use machine_config::{Architecture, Role, RotationScope};
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::formats::os_version::OsVersion;
+use serde::Serialize;
 
 use crate::chart_record::ChartRecord;
-use machine_config::Architecture;
-use serde::Serialize;
+use crate::file::{FieldChange, MachineState};
 use takeover::TakeoverSurvey;
 
 /// Everything that was observed about a cluster at one time.

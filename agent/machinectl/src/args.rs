@@ -1,13 +1,6 @@
 //! Defines the command line. The doc comments are the help text, and the man pages are generated
 //! from them.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
-
-use crate::time::{parse_certificate_lifetime, parse_duration, parse_timeout};
-
 mod apply;
 mod apply_config;
 mod cluster;
@@ -30,16 +23,22 @@ mod takeover;
 mod token;
 mod upgrade;
 
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
+
+use crate::client::session::GlobalArgs;
+use crate::output::OutputArgs;
+use crate::time::{parse_certificate_lifetime, parse_duration};
+
 pub use apply::{
-    ApplyClusterArgs, ClusterFileArgs, ClusterPlanArgs, DiffClusterArgs, GenClusterArgs,
-    GenSeedArgs, OptionalClusterFileArgs,
+    ApplyClusterArgs, ClusterPlanArgs, DiffClusterArgs, GenClusterArgs, GenSeedArgs,
+    OptionalClusterFileArgs,
 };
 pub use apply_config::{ApplyArgs, ApplyModeArg};
-pub use cluster::{
-    AddMachineArgs, BackendChoice, CreateClusterArgs, DEFAULT_VM_MEMORY_MIB, LocalClusterCommand,
-    StartClusterArgs, VmHardware,
-};
-pub use context::{AddContextArgs, ClientRole, ContextCommand};
+pub use cluster::LocalClusterCommand;
+pub use context::{AddContextArgs, ContextCommand};
 pub use etcd::{
     AlarmsAction, AlarmsArgs, BackupsArgs, BackupsCommand, EtcdCommand, RecoverArgs, SnapshotArgs,
 };
@@ -52,17 +51,16 @@ pub use host::{HostArgs, HostCommand, HostImagesCommand};
 pub use import::{ImportCommand, ImportKubeadmArgs, ImportTalosArgs, MachineRole};
 pub use install::{CreateInstallerImageArgs, InstallArgs};
 pub use logs::{EventsArgs, LogsArgs};
-pub use power::{DrainAndForceArgs, DrainArgs, RebootArgs, ShutdownArgs};
+pub use power::{RebootArgs, ShutdownArgs};
 pub use raid::{RaidCommand, RaidScrubArgs, RaidStatusArgs, ReplaceRaidDiskArgs};
 pub use reset::{ResetArgs, WipeTarget};
-pub(crate) use rollout::parse_gate;
-pub use rollout::{RolloutCommand, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs};
+pub use rollout::{RolloutCommand, StartRolloutArgs};
 pub use rotate::{
     RecoveryKeyArgs, RotateAdvanceArgs, RotateCommand, RotateEncryptionKeyArgs, RotateKeysArgs,
     RotateStartArgs, RotationFileArgs, RotationStopArg,
 };
 pub use support::SupportBundleArgs;
-pub use takeover::{RetireArgs, RetireConfirmations, TakeoverCommand};
+pub use takeover::TakeoverCommand;
 pub use token::{BootstrapTokenUsage, CreateTokenArgs, TokenCommand};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
 
@@ -84,55 +82,6 @@ pub struct Cli {
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
-}
-
-/// Options that apply to every command.
-#[derive(Debug, Args)]
-pub struct GlobalArgs {
-    /// Use this context instead of the current one.
-    #[arg(
-        short,
-        long,
-        global = true,
-        value_name = "NAME",
-        env = "MACHINECTL_CONTEXT"
-    )]
-    pub context: Option<String>,
-    /// Target machine: a node name from the context, or [NAME=]HOST[:PORT]. Repeat the flag or separate values with commas. Defaults to
-    /// all nodes of the context, but commands that change or disrupt a machine require it.
-    #[arg(short, long, global = true, value_name = "NODE", value_delimiter = ',')]
-    pub node: Vec<String>,
-    /// Timeout for each request to a machine.
-    #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
-    pub request_timeout: Duration,
-    /// Print every state change while waiting, instead of only milestones and lasting problems.
-    #[arg(long, global = true)]
-    pub verbose: bool,
-}
-
-/// Output format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum OutputFormat {
-    /// Human-readable text.
-    #[default]
-    Table,
-    /// JSON.
-    Json,
-    /// YAML.
-    Yaml,
-}
-
-/// The `--output` option of commands that print results.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct OutputArgs {
-    /// Output format.
-    #[arg(
-        short = 'o',
-        long = "output",
-        value_name = "FORMAT",
-        default_value = "table"
-    )]
-    pub format: OutputFormat,
 }
 
 /// The `--wait` and `--timeout` options of commands that can wait for their result.

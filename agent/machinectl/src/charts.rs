@@ -16,14 +16,15 @@ mod tests;
 
 use std::time::SystemTime;
 
+use machine_cluster::chart_record::ChartRecord;
 use machine_cluster::file::{ChartEntry, ChartState};
 use machine_config::{KubernetesVersion, ValueError};
+
+use record::{Chart, ChartContent};
 
 pub(crate) use certificates::expiry_warning;
 pub(crate) use generated::rename_warning;
 pub(crate) use helm::is_installed as helm_is_installed;
-use machine_cluster::chart_record::ChartRecord;
-use record::{Chart, ChartContent};
 
 /// The generated values that a run replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,14 @@
 pub mod addresses;
 mod charts;
 mod checks;
+pub(crate) mod config_dir;
 mod configs;
 mod disk_reader;
+pub(crate) mod documents;
 mod machine_warnings;
 mod options;
 mod rollout;
+pub(crate) mod source;
 mod takeover;
 
 use std::collections::{BTreeSet, HashMap};
@@ -23,17 +26,18 @@ use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 use machine_plan::formats::os_version::OsVersion;
 
-use crate::documents::{ConfigDocument, InvalidFile};
+use crate::client::target::{ContextNode, Target};
 use crate::failure::Failure;
 use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
-use crate::target::{ContextNode, Target};
 use checks::ClusterChecks;
+use disk_reader::{DiskReader, ensure_regular_file};
+use documents::{ConfigDocument, InvalidFile};
+use machine_warnings::MachineWarnings;
+
 pub use checks::removed_machine_at;
 pub use configs::{ConfigSummary, MachineConfigs};
 pub use disk_reader::is_encrypted_file;
-use disk_reader::{DiskReader, ensure_regular_file};
-use machine_warnings::MachineWarnings;
 pub use rollout::RolloutSection;
 
 /// A valid cluster file, with its secrets and the config of every machine that is present.

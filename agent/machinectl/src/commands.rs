@@ -1,21 +1,20 @@
 //! Dispatches the parsed command line. Each submodule implements one command, or a few related
-//! ones.
+//! ones, and imports no other command.
 
 mod apply;
 mod apply_config;
 mod bootstrap;
-mod chart_guard;
-pub(crate) mod cluster;
+mod cluster;
 mod completions;
 mod config;
 mod context;
-mod drain;
+mod dashboard;
 mod etcd;
 mod events;
-mod extension;
+pub(crate) mod extension;
 mod generate;
-mod health;
-pub(crate) mod host;
+pub(crate) mod health;
+mod host;
 mod images;
 mod import;
 mod install;
@@ -35,18 +34,11 @@ mod status;
 mod support;
 mod takeover;
 mod token;
-mod upgrade;
+pub(crate) mod upgrade;
 mod validate;
 mod version;
 
-pub(crate) use bootstrap::is_bootstrap_done_or_requested;
-pub(crate) use etcd::maintenance::format_mebibytes;
-pub(crate) use rollout::display::{
-    freshest_rollout_status as latest_rollout, summary_line as rollout_line,
-};
-
 use crate::args::{Cli, Command};
-use crate::dashboard;
 use crate::failure::Failure;
 
 /// Runs the subcommand that the parsed command line selects.

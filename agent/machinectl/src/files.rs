@@ -360,6 +360,21 @@ pub fn problems_to_failure(path: &Path, problems: &[(PathBuf, ConfigValidationEr
     Failure::refused(text)
 }
 
+/// Prints a warning if a file that contains a private key is accessible to other users.
+pub fn warn_if_readable_by_others(path: &Path) {
+    use std::os::unix::fs::PermissionsExt;
+    let exposed = path.metadata().is_ok_and(|meta| {
+        meta.is_file() && meta.len() > 0 && meta.permissions().mode() & 0o077 != 0
+    });
+    if exposed {
+        let chmod = crate::command!("chmod 600 {}", path.display());
+        crate::tell!(
+            "warning: {} contains a private key and other users can read it; restrict it with: {chmod}",
+            path.display()
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,9 +6,9 @@ use machine_pki::TrustBundle;
 use machined_proto::v1::KubeconfigResponse;
 use serde_json::{Map, Value, json};
 
-use crate::commands::cluster;
+use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::target::Target;
+use crate::local_cluster;
 
 /// Options for merging a fetched kubeconfig into an existing file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,7 +41,7 @@ pub fn kubeconfig_text_from_response(
             "{target}: the returned kubeconfig is not valid UTF-8"
         ))
     })?;
-    let Some(server) = cluster::port_forwarded_kube_api_url(target) else {
+    let Some(server) = local_cluster::port_forwarded_kube_api_url(target) else {
         return Ok(text);
     };
     let options = MergeOptions {

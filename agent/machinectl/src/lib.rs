@@ -7,41 +7,28 @@
 //! [`files::print_to_stdout`].
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod architecture;
 pub mod args;
 mod charts;
 pub mod client;
 pub mod cluster_file;
 mod commands;
-pub mod context;
-mod dashboard;
-pub mod documents;
-mod encrypted;
-pub mod enrol;
-mod explain;
-pub mod foreign_commands;
+mod local_cluster;
+mod operations;
+mod options;
+mod releases;
+mod reports;
+mod takeover;
+pub mod usage;
 
 pub mod failure;
-mod fetch;
 pub mod files;
-pub mod fleet;
-pub mod identity;
 pub mod key_redaction;
 pub mod kubeconfig;
-pub mod live;
 pub mod name;
 pub mod output;
 pub mod secrets_file;
-pub mod session;
-mod signed_archive;
-mod streams;
-pub mod target;
 mod time;
-mod tls;
-mod tls_error;
-pub mod typos;
 pub mod wait;
-mod wrong_download;
 
 pub use commands::run;
 use machine_cluster::command;

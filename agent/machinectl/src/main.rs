@@ -4,8 +4,10 @@
 use std::process::ExitCode;
 
 use machinectl::args::examples;
+use machinectl::client::session;
 use machinectl::failure::{Failure, FailureKind};
-use machinectl::{foreign_commands, key_redaction, name, session, typos};
+use machinectl::usage::{foreign_commands, typos};
+use machinectl::{key_redaction, name};
 
 fn main() -> ExitCode {
     if let [_, first, arguments @ ..] = command_line().as_slice()

@@ -1,11 +1,14 @@
 //! Prints command results as tables, JSON or YAML, and quotes values for suggested shell commands.
 
+use clap::{Args, ValueEnum};
 use comfy_table::{ContentArrangement, Table, TableStyle};
 use serde_json::Value;
 
-use crate::args::OutputFormat;
 use crate::failure::Failure;
 use crate::files;
+
+/// The number of bytes in a mebibyte.
+pub const MIB: u64 = 1 << 20;
 
 /// Formats a count with a noun whose plural ends in "s", such as "1 node" or "3 nodes".
 pub fn pluralize(count: usize, noun: &str) -> String {
@@ -123,6 +126,43 @@ pub fn print_failure(format: OutputFormat, failure: &Failure) {
 /// Formats a boolean as `yes` or `no` for a table cell.
 pub fn yes_or_no(value: bool) -> String {
     if value { "yes".into() } else { "no".into() }
+}
+
+/// Output format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum OutputFormat {
+    /// Human-readable text.
+    #[default]
+    Table,
+    /// JSON.
+    Json,
+    /// YAML.
+    Yaml,
+}
+
+/// The `--output` option of commands that print results.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct OutputArgs {
+    /// Output format.
+    #[arg(
+        short = 'o',
+        long = "output",
+        value_name = "FORMAT",
+        default_value = "table"
+    )]
+    pub format: OutputFormat,
+}
+
+/// Prompts the user to confirm a destructive change by typing `expected`.
+pub(crate) fn confirm_by_typing(expected: &str) -> bool {
+    crate::tell!("This cannot be undone. To continue, type {expected}");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).is_ok() && line.trim() == expected
+}
+
+/// Formats a byte count in MiB with one decimal place, such as `1.5 MiB`.
+pub(crate) fn format_mebibytes(bytes: u64) -> String {
+    format!("{}.{} MiB", bytes / MIB, bytes % MIB * 10 / MIB)
 }
 
 #[cfg(test)]

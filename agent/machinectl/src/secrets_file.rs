@@ -3,6 +3,9 @@
 
 mod age_format;
 mod clear_fields;
+pub(crate) mod encrypted;
+pub(crate) mod generate;
+pub(crate) mod recovery;
 mod sops;
 #[cfg(test)]
 mod tests;
@@ -17,6 +20,7 @@ use zeroize::Zeroizing;
 
 use crate::failure::Failure;
 use crate::{command, files};
+
 pub use writer::SecretsWrite;
 
 /// The environment variables that name an age identity file, in order of precedence.
@@ -176,7 +180,7 @@ impl SecretsFile {
                 .with_next_step(missing_file_hint(path)));
         }
         if !file.is_encrypted() {
-            crate::context::warn_if_readable_by_others(path);
+            crate::files::warn_if_readable_by_others(path);
         }
         let secrets = parse_secrets(path, &file.bytes)?;
         Ok(Self {
@@ -295,4 +299,13 @@ fn round_trip_failure(path: &Path) -> Failure {
         path.display()
     ))
     .with_next_step("the file is unchanged; please report this as a bug")
+}
+
+/// Inserts `.next` after the first part of the file's name, so that the name still matches the rules
+/// of SOPS and Git: `secrets.sops.yaml` becomes `secrets.next.sops.yaml`.
+pub(crate) fn next_secrets_path(secrets: &Path) -> PathBuf {
+    let name = secrets.file_name().unwrap_or_default().to_string_lossy();
+    let dot = name.char_indices().skip(1).find(|(_, c)| *c == '.');
+    let (stem, extensions) = name.split_at(dot.map_or(name.len(), |(at, _)| at));
+    secrets.with_file_name(format!("{stem}.next{extensions}"))
 }

@@ -15,18 +15,18 @@ use machine_plan::formats::api_states::StageVerdict;
 use machine_plan::formats::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
+use crate::client::connection::ApiConnection;
+use crate::client::session::Session;
+use crate::client::target::Target;
+use crate::failure::{Failure, FailureKind};
+use crate::time;
+
 pub use boots::{until_down_for_reset, until_rebooted, until_rebooted_and_ready};
 pub use deadline::{OperationDeadline, OperationTimeout};
 pub use dns::until_cluster_dns_is_ready;
 pub use poll::PollOutcome;
 pub use progress::{ProgressPrinter, hide_in_progress_lines, set_verbose_progress};
 pub use tolerance::{Tolerance, is_observing};
-
-use crate::client::ApiConnection;
-use crate::failure::{Failure, FailureKind};
-use crate::session::Session;
-use crate::target::Target;
-use crate::time;
 
 /// How often a machine's status is polled. The call is cheap and triggers no work on the machine.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

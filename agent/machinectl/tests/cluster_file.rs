@@ -378,7 +378,7 @@ fn diff_sends_nothing_to_machines_without_a_config_and_reports_them_as_json() {
 fn selected_machine_on_the_installer_image_is_installed_with_its_own_secrets() {
     let repo = Repository::new();
     let [cp1, w1] = ["192.0.2.11", "192.0.2.21"].map(|address| {
-        let shared_name = machinectl::identity::SHARED_INSTALLER_CERT_NAME;
+        let shared_name = machinectl::client::identity::SHARED_INSTALLER_CERT_NAME;
         repo.serve(shared_name, address, FakeMode::Credential)
     });
     // The fake machine never reboots into its installation, so the wait times out.

@@ -192,7 +192,7 @@ fn rejected_client_certificate_is_reported_as_the_cause() {
         .home
         .path()
         .join(".config/machinectl/config.yaml");
-    let load = |path: &Path| machinectl::context::Contexts::load(path).unwrap();
+    let load = |path: &Path| machinectl::client::context::Contexts::load(path).unwrap();
     let other_contexts = load(&other.home.path().join(".config/machinectl/config.yaml"));
     let mut contexts = load(&path);
     let mut mixed = contexts.find("demo").unwrap().clone();
@@ -268,7 +268,7 @@ fn status_config_logs_bootstrap_and_power_commands_succeed_against_a_fake_machin
 fn follow_prints_the_log_of_every_machine_in_a_large_cluster() {
     use std::io::BufRead;
     let workstation = Workstation::new();
-    let count = machinectl::fleet::MAX_CONCURRENT_MACHINES + 1;
+    let count = machinectl::client::fleet::MAX_CONCURRENT_MACHINES + 1;
     let nodes = (0..count).map(|index| {
         let name = format!("w{index}");
         let state = FakeState::default();

@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use machine_pki::REDACTED;
-use serde::Serialize;
-use serde_json::Value;
-
 use machine_config::path::DocumentPath;
 use machine_config::syntax::machine_config_as_json;
 use machine_config::yaml::{YamlNode, YamlValue};
+use machine_pki::REDACTED;
+use serde::Serialize;
+use serde_json::Value;
 
 const HIDDEN_FIELDS_PREFIX: &str = "# Fields from encrypted files, which diffs hide: ";
 

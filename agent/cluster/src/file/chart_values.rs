@@ -1,12 +1,12 @@
 //! Finds mistakes in a chart's values, and encodes the values for Helm. No message quotes a key or
 //! a value, because the file may be encrypted.
 
-use serde_json::Value;
-
-use super::fields::FieldReader;
 use machine_config::ValueError;
 use machine_config::scalar::parse_helm_scalar;
 use machine_config::yaml::{YamlNode, YamlValue};
+use serde_json::Value;
+
+use super::fields::FieldReader;
 
 /// Refuses an object of a Helm controller, whose fields the chart would ignore.
 pub(super) fn controller_object_error(document: &YamlNode) -> Option<ValueError> {

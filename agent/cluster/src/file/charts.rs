@@ -2,6 +2,12 @@
 
 use std::path::PathBuf;
 
+use machine_config::ValueError;
+use machine_config::chart_records::CHART_RECORD_PREFIX;
+use machine_config::merge::apply_merge_patch;
+use machine_config::path::DocumentPath;
+use machine_config::unusable_content::find_unusable_value;
+use machine_config::yaml::{YamlNode, YamlValue};
 use machine_pki::{REDACTED, Secret};
 use serde_json::{Value, json};
 
@@ -11,12 +17,6 @@ use super::includes::{PatchCollector, nest, node_at};
 use super::parse::choose;
 use super::render::GENERATED;
 use super::{ClusterFileProblem, SourceLocation, chart_values};
-use machine_config::ValueError;
-use machine_config::chart_records::CHART_RECORD_PREFIX;
-use machine_config::merge::apply_merge_patch;
-use machine_config::path::DocumentPath;
-use machine_config::unusable_content::find_unusable_value;
-use machine_config::yaml::{YamlNode, YamlValue};
 
 pub(super) const CHART_FIELDS: [&str; 7] = [
     "chart",

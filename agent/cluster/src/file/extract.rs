@@ -2,9 +2,6 @@
 
 use std::net::IpAddr;
 
-use super::includes::{nest, node_at};
-use super::parse::ROLES;
-use super::render::{GENERATED, generated_fields, generation_input, same_value, text_patch};
 use machine_config::MACHINE_CONFIG_KIND;
 use machine_config::foreign_files::CLUSTER_KIND;
 use machine_config::merge::{apply_merge_patch, retain_fields};
@@ -12,6 +9,10 @@ use machine_config::stream::DocumentStream;
 use machine_config::types::Role;
 use machine_config::write::YamlWriter;
 use machine_config::yaml::{YamlNode, YamlValue};
+
+use super::includes::{nest, node_at};
+use super::parse::ROLES;
+use super::render::{GENERATED, generated_fields, generation_input, same_value, text_patch};
 
 /// The input for writing a cluster file.
 #[derive(Debug, Default)]

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use super::sources::{ClusterFileProblem, SourceLocation, Sources};
 use machine_config::path::DocumentPath;
 use machine_config::suggest::closest_match;
-use machine_config::typography;
 use machine_config::variables::{VARIABLE_HINT, has_variable};
 use machine_config::yaml::{SourcePosition, YamlNode, YamlValue};
-use machine_config::{ConfigValidationErrors, ValueError};
+use machine_config::{ConfigValidationErrors, ValueError, typography};
+
+use super::sources::{ClusterFileProblem, SourceLocation, Sources};
 
 /// The prefix of top-level keys that are ignored, so that they can hold YAML anchors.
 pub(super) const EXTENSION_PREFIX: &str = "x-";

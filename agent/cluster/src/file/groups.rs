@@ -2,12 +2,13 @@
 
 use std::collections::HashSet;
 
-use super::fields::FieldReader;
-use super::parse::ROLES;
-use super::{ClusterDefinition, MachineEntry};
 use machine_config::path::DocumentPath;
 use machine_config::types::Role;
 use machine_config::yaml::{SourcePosition, YamlNode, YamlValue};
+
+use super::fields::FieldReader;
+use super::parse::ROLES;
+use super::{ClusterDefinition, MachineEntry};
 
 pub(super) struct Group {
     pub(super) name: String,

@@ -3,12 +3,6 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use machine_pki::Secret;
-
-use super::Patch;
-use super::fields::FieldReader;
-use super::file_names::explain_missing_file;
-use super::manifests;
 use machine_config::generate::check_patch_syntax;
 use machine_config::path::DocumentPath;
 use machine_config::unusable_content::{
@@ -16,6 +10,11 @@ use machine_config::unusable_content::{
 };
 use machine_config::variables::find_variables;
 use machine_config::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
+use machine_pki::Secret;
+
+use super::fields::FieldReader;
+use super::file_names::explain_missing_file;
+use super::{Patch, manifests};
 
 /// The maximum depth of files that include other files.
 const MAX_INCLUDE_DEPTH: usize = 16;

@@ -1,11 +1,11 @@
 //! Converts a manifest that `kubectl` accepts to the form that machines accept.
 
-use super::render::write;
 use machine_config::ValueError;
 use machine_config::path::DocumentPath;
 use machine_config::unusable_content::{SOPS_VALUE_PREFIX, ciphertext_error};
-use machine_config::yaml;
-use machine_config::yaml::YamlNode;
+use machine_config::yaml::{self, YamlNode};
+
+use super::render::write;
 
 /// Expands the aliases and lists in the manifest file `name`. A manifest that has neither keeps
 /// its text, so that the machines' configs do not change.

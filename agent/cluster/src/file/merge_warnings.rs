@@ -1,9 +1,10 @@
 //! Warns about patches that probably remove earlier settings by accident.
 
-use super::ClusterDefinition;
-use super::render::same_value;
 use machine_config::path::DocumentPath;
 use machine_config::yaml::{YamlNode, YamlValue};
+
+use super::ClusterDefinition;
+use super::render::same_value;
 
 impl ClusterDefinition {
     /// Adds a warning for each list whose entries `patch` drops. Other tools append to lists, so

@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use machine_config::API_VERSION;
+use machine_config::foreign_files::{CLUSTER_KIND, foreign_document_error};
+use machine_config::path::{DocumentPath, quote_and_truncate};
+use machine_config::types::{Hostname, Role};
+use machine_config::yaml::{SourcePosition, YamlNode, YamlValue};
+
 use super::fields::{FieldReader, MACHINE_FIELDS, ROLLOUT_FIELDS, TOP_LEVEL_FIELDS, suggest};
 use super::groups::{self, Group};
 use super::includes::{IncludeReader, PatchCollector};
 use super::release::parse_release;
 use super::{ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState, RolloutOption};
-use machine_config::API_VERSION;
-use machine_config::foreign_files::CLUSTER_KIND;
-use machine_config::foreign_files::foreign_document_error;
-use machine_config::path::{DocumentPath, quote_and_truncate};
-use machine_config::types::{Hostname, Role};
-use machine_config::yaml::{SourcePosition, YamlNode, YamlValue};
 
 pub(super) const ROLES: [Role; 3] = [Role::ControlPlane, Role::Worker, Role::Etcd];
 pub(super) const STATES: [MachineState; 3] = [

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use super::SourceLocation;
-use super::fields::{RELEASE_FIELDS, RELEASE_FILE_FIELDS};
-use super::includes::PatchCollector;
 use machine_config::path::DocumentPath;
 use machine_config::types::Architecture;
 use machine_config::yaml::YamlNode;
+
+use super::SourceLocation;
+use super::fields::{RELEASE_FIELDS, RELEASE_FILE_FIELDS};
+use super::includes::PatchCollector;
 
 /// The OS release that all machines should run.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,11 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::changes::hidden_fields_comment;
-use super::includes::{nest, node_at};
-use super::manifests::MANIFEST_HINT;
-use super::{ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState};
-use machine_config::MachineConfig;
 use machine_config::generate::{
     ClusterGenerationInput, NodeHostnameAndRole, render_machine_config_yaml,
 };
@@ -16,9 +11,13 @@ use machine_config::path::DocumentPath;
 use machine_config::types::{ComponentImageSource, Endpoint, Role};
 use machine_config::variables::{VARIABLE_HINT, has_variable};
 use machine_config::write::YamlWriter;
-use machine_config::yaml;
-use machine_config::yaml::{SourcePosition, YamlNode, YamlValue};
-use machine_config::{ConfigValidationError, ConfigValidationErrors, ValueError};
+use machine_config::yaml::{self, SourcePosition, YamlNode, YamlValue};
+use machine_config::{ConfigValidationError, ConfigValidationErrors, MachineConfig, ValueError};
+
+use super::changes::hidden_fields_comment;
+use super::includes::{nest, node_at};
+use super::manifests::MANIFEST_HINT;
+use super::{ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState};
 
 /// The position of a value that comes from no file.
 pub(super) const GENERATED: SourcePosition = SourcePosition { line: 0, column: 0 };

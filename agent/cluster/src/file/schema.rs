@@ -1,14 +1,14 @@
 //! The JSON Schema of a cluster file, for editors.
 
+use machine_config::foreign_files::CLUSTER_KIND;
+use machine_config::types::{Architecture, Role};
+use machine_config::{API_VERSION, MACHINE_CONFIG_KIND};
 use serde_json::{Map, Value, json};
 
 use super::MachineState;
 use super::charts::{CHART_STATES, ChartState};
 use super::fields::{EXTENSION_PREFIX, ROLLOUT_FIELDS};
 use super::parse::{ROLES, STATES};
-use machine_config::foreign_files::CLUSTER_KIND;
-use machine_config::types::{Architecture, Role};
-use machine_config::{API_VERSION, MACHINE_CONFIG_KIND};
 
 /// Returns the JSON Schema (2020-12) of a cluster file. Inline patches have the fields of a machine
 /// config, but every field is optional and may be `null`.

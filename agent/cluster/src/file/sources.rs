@@ -7,12 +7,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use machine_config::yaml::{self, SourcePosition, TreeSize, YamlNode, YamlValue};
+use machine_config::{ConfigValidationError, MAX_CONFIG_SIZE, ValueError, checked_utf8_text};
 use machine_pki::{REDACTED, Secret};
-
-use machine_config::yaml;
-use machine_config::yaml::{SourcePosition, TreeSize, YamlNode, YamlValue};
-use machine_config::{ConfigValidationError, ValueError};
-use machine_config::{MAX_CONFIG_SIZE, checked_utf8_text};
 
 /// The size of a file's range of line numbers. No file within the size limit has this many lines.
 const LINES_PER_FILE: usize = 2 * MAX_CONFIG_SIZE;

@@ -1,11 +1,12 @@
 //! Supports the cluster file of a takeover, which lists no control plane until the first new
 //! machine is added.
 
+use machine_config::types::Role;
+
 use super::{
     ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState, Patch, RenderedConfig,
     SourceLocation,
 };
-use machine_config::types::Role;
 
 /// Returns an unlisted control plane with the patches at `indexes`, if those patches set
 /// `cluster.takeover`.

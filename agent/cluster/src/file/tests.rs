@@ -3,9 +3,10 @@ mod release;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use machine_config::ValueError;
+
 use super::fields::{MACHINE_FIELDS, RELEASE_FIELDS, TOP_LEVEL_FIELDS};
 use super::*;
-use machine_config::ValueError;
 
 const ID: &str = "0123456789abcdef";
 

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use machine_config::Role;
 
-pub(super) use schedule::schedule;
-
 use super::inputs::{ClusterState, Inputs, is_bootstrapped};
 use super::{Action, Phase, Plan, Step};
 use crate::file::MachineState;
 use crate::survey::{ConfigState, Found, Survey, SurveyedMachine};
+
+pub(super) use schedule::schedule;
 
 /// The steps before any is held back or sorted.
 pub(super) struct Draft {

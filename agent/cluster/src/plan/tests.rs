@@ -1,6 +1,3 @@
-use crate::survey::{EtcdMember, KubernetesNode};
-use machine_plan::formats::api_states::RolloutPhase;
-
 mod architectures;
 mod charts;
 mod mistakes;
@@ -10,11 +7,14 @@ mod takeover;
 use std::collections::BTreeSet;
 
 use machine_config::{Architecture, Role};
+use machine_plan::formats::api_states::RolloutPhase;
 
 use super::*;
 use crate::file::MachineState;
-use crate::survey::{ConfigDifference, ConfiguredMachine};
-use crate::survey::{ConfigState, Found, SurveyedMachine};
+use crate::survey::{
+    ConfigDifference, ConfigState, ConfiguredMachine, EtcdMember, Found, KubernetesNode,
+    SurveyedMachine,
+};
 
 /// A cluster and the command that is planned for it. A name's first letter gives the role.
 struct World {

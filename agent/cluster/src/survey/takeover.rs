@@ -1,11 +1,12 @@
 //! The facts about a cluster that is being taken over. `plan` evaluates them.
 
-use super::local_data::LocalData;
-use machine_config::{MachineConfig, Takeover};
-use machine_pki::CaKind;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use machine_config::{MachineConfig, Takeover};
+use machine_pki::CaKind;
+
+use super::local_data::LocalData;
 use super::{EtcdMember, KubernetesNode};
 
 /// The settings of the cluster file and its secrets that must fit the running cluster.

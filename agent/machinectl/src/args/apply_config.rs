@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, ValueHint};
 
-use super::OutputArgs;
+use crate::output::OutputArgs;
 use crate::time::parse_duration;
 
 /// When a config takes effect.

@@ -3,45 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum, ValueHint};
+use clap::{Args, Subcommand, ValueHint};
 
-use super::OutputArgs;
+use crate::client::identity::ClientRole;
+use crate::output::OutputArgs;
 use crate::time::parse_certificate_lifetime;
-
-/// A client's role in the machine API, from least to most privileged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum ClientRole {
-    /// Read-only access.
-    Reader,
-    /// Read access, plus restarting services and rebooting.
-    Operator,
-    /// Full access.
-    #[default]
-    Admin,
-}
-
-impl ClientRole {
-    /// Returns the X.509 organization that grants this role, such as `machined:admin`.
-    pub fn x509_organization(self) -> String {
-        format!("machined:{}", self.as_str())
-    }
-
-    /// Returns the role's name, as used on the command line.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Reader => "reader",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
-
-    /// Returns the most privileged role that a certificate's organizations grant.
-    pub fn from_organizations(organizations: &[String]) -> Option<Self> {
-        [Self::Admin, Self::Operator, Self::Reader]
-            .into_iter()
-            .find(|role| organizations.contains(&role.x509_organization()))
-    }
-}
 
 /// Subcommands of `machinectl context`.
 #[derive(Debug, Subcommand)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
-use super::OutputArgs;
+use crate::output::OutputArgs;
 
 /// Subcommands of `machinectl etcd`.
 #[derive(Debug, Subcommand)]

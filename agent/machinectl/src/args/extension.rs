@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueHint};
 
-use super::OutputArgs;
+use crate::output::OutputArgs;
 
 /// Subcommands of `machinectl extension`.
 #[derive(Debug, Subcommand)]

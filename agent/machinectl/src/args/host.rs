@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::OutputFormat;
+use crate::output::OutputFormat;
 
 /// Arguments of `machinectl host`.
 #[derive(Debug, Args)]

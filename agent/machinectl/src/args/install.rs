@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 
-use super::OutputArgs;
+use crate::output::OutputArgs;
 use crate::time::{parse_certificate_lifetime, parse_duration};
 
 /// Arguments of `machinectl install`.

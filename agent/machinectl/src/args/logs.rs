@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::OutputArgs;
+use crate::output::OutputArgs;
 
 /// Arguments of `machinectl events`.
 #[derive(Debug, Args)]

@@ -42,7 +42,7 @@ pub struct ResetArgs {
     pub yes: bool,
     /// The timeouts for draining the node.
     #[command(flatten)]
-    pub drain: super::DrainArgs,
+    pub drain: crate::options::drain::DrainArgs,
     /// Skip the drain, and do not leave etcd. Use this if the cluster is gone, or for its last etcd member.
     #[arg(long)]
     pub force: bool,
@@ -51,5 +51,5 @@ pub struct ResetArgs {
     pub timeout: Option<Duration>,
     /// Output format.
     #[command(flatten)]
-    pub output: super::OutputArgs,
+    pub output: crate::output::OutputArgs,
 }

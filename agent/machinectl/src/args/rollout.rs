@@ -1,16 +1,12 @@
 //! Command-line arguments of `machinectl rollout`.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
-use machine_plan::rollout::{
-    MaintenanceWindow, MaxUnavailable, ParseGateError, RolloutGate, RolloutSettings,
-};
 use machine_plan::upgrade::minor_versions::{ParseMinorVersionError, VersionedComponent};
 
-use super::OutputArgs;
-use crate::time::{parse_duration, parse_timeout};
+use crate::options::rollout::{RolloutOptionArgs, RolloutWaitArgs};
+use crate::output::OutputArgs;
 
 /// Subcommands of `machinectl rollout`.
 #[derive(Debug, Subcommand)]
@@ -41,17 +37,6 @@ pub enum RolloutCommand {
     },
     /// Abort the rollout. Machines keep their current versions, and drains in progress are cancelled.
     Abort,
-}
-
-/// The `--wait` and `--timeout` options of commands that can wait for a rollout.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct RolloutWaitArgs {
-    /// Print progress to stderr until the rollout finishes or needs your attention. The rollout continues if you disconnect.
-    #[arg(long)]
-    pub wait: bool,
-    /// Maximum time to wait.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration, requires = "wait")]
-    pub timeout: Duration,
 }
 
 /// Arguments of `machinectl rollout start`.
@@ -90,71 +75,6 @@ pub struct StartRolloutArgs {
     pub follow: RolloutWaitArgs,
 }
 
-/// The options that `machinectl rollout start` shares with the cluster file's `rollout` section.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct RolloutOptionArgs {
-    /// Maximum number of unavailable workers, as a number or a percentage such as 10%. Other machines are upgraded one at a time.
-    #[arg(long, value_name = "N", default_value = "1")]
-    pub max_unavailable: MaxUnavailable,
-    /// Upgrade the first machine of each role alone, and require it to stay healthy for this long.
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
-    pub canary: Option<Duration>,
-    /// Time that each machine must stay healthy before the next machine starts.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub pause: Option<Duration>,
-    /// Wait for this gate before each machine: 'RESOURCE[/NAME] [-n NAMESPACE] [-l SELECTOR] [--where TEST] [--none] TEST'. TEST is
-    /// condition=TYPE, .FIELD=VALUE, .FIELD!=VALUE, or the --for option of kubectl wait. May be repeated.
-    #[arg(long, value_name = "GATE", allow_hyphen_values = true, value_parser = parse_gate)]
-    pub wait_for: Vec<RolloutGate>,
-    /// Maintenance window in which a machine's upgrade may start, such as 'Mon-Fri 22:00-06:00 +01:00'. Times without an offset are UTC.
-    /// May be repeated.
-    #[arg(long = "maintenance-window", alias = "hours", value_name = "WINDOW")]
-    pub hours: Vec<MaintenanceWindow>,
-    /// Minimum time that each pod gets to stop after its eviction.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_timeout)]
-    pub drain_timeout: Duration,
-    /// How much longer than --drain-timeout a PodDisruptionBudget may block an eviction. After that the machine stays up, and the rollout
-    /// stops. Each accepted eviction restarts this time.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_timeout)]
-    pub budget_timeout: Duration,
-    /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
-    pub max_grace_period: Option<Duration>,
-    /// Stop the rollout if a machine is unreachable or unhealthy for this long after its reboot.
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_timeout)]
-    pub machine_timeout: Duration,
-    /// Comma-separated workers to leave out.
-    #[arg(long, value_name = "NODE", value_delimiter = ',')]
-    pub except: Vec<String>,
-}
-
-impl Default for RolloutOptionArgs {
-    fn default() -> Self {
-        let defaults = RolloutSettings::default();
-        Self {
-            max_unavailable: defaults.max_unavailable,
-            canary: None,
-            pause: None,
-            wait_for: defaults.gates,
-            hours: defaults.hours,
-            drain_timeout: Duration::from_secs(defaults.drain_seconds.into()),
-            budget_timeout: Duration::from_secs(defaults.budget_seconds.into()),
-            max_grace_period: None,
-            machine_timeout: Duration::from_secs(defaults.timeout_seconds.into()),
-            except: Vec::new(),
-        }
-    }
-}
-
-/// The value of `--wait-for` is rejected.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum GateArgumentError {
-    #[error(transparent)]
-    Syntax(#[from] ParseGateError),
-    #[error("{hint}")]
-    LikelyMistake { hint: String },
-}
-
 fn parse_minor_version(
     component: VersionedComponent,
     text: &str,
@@ -162,12 +82,4 @@ fn parse_minor_version(
     component
         .parse_minor(text)
         .map(|minor| component.format_version(minor))
-}
-
-pub(crate) fn parse_gate(text: &str) -> Result<RolloutGate, GateArgumentError> {
-    let gate: RolloutGate = text.parse()?;
-    gate.describe_always_open_mistake()
-        .map_or(Ok(gate), |hint| {
-            Err(GateArgumentError::LikelyMistake { hint })
-        })
 }

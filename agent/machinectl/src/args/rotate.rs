@@ -8,7 +8,7 @@ use machine_config::RotationScope;
 use machine_plan::pki::key_rotation::RotationPass;
 use machine_plan::rollout::{MaintenanceWindow, MaxUnavailable, RolloutGate};
 
-use super::rollout::{RolloutWaitArgs, parse_gate};
+use crate::options::rollout::{RolloutWaitArgs, parse_gate};
 use crate::secrets_file::SecretsKeyArgs;
 use crate::time::parse_timeout;
 

@@ -1,11 +1,10 @@
 //! Command-line arguments of `machinectl takeover`.
 
-use std::time::Duration;
+use clap::Subcommand;
 
-use clap::{Args, Subcommand};
-
-use super::{ClusterFileArgs, OutputArgs};
-use crate::time::parse_timeout;
+use crate::cluster_file::source::ClusterFileArgs;
+use crate::output::OutputArgs;
+use crate::takeover::retire::options::RetireArgs;
 
 /// The subcommands of `machinectl takeover`.
 #[derive(Debug, Subcommand)]
@@ -24,44 +23,4 @@ pub enum TakeoverCommand {
     /// The command prints when to stop the machine's API server and when to power the machine off, and waits until you have done so.
     /// You can interrupt it and run it again at any point.
     Retire(RetireArgs),
-}
-
-/// The arguments of `machinectl takeover retire`.
-#[derive(Debug, Args)]
-pub struct RetireArgs {
-    /// The old machine's name in cluster.takeover.machines.
-    #[arg(value_name = "NAME")]
-    pub name: String,
-    /// The cluster file and its secrets.
-    #[command(flatten)]
-    pub source: ClusterFileArgs,
-    /// The facts that only the operator can confirm.
-    #[command(flatten)]
-    pub confirmed: RetireConfirmations,
-    /// Run the checks, and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub yes: bool,
-    /// Exit with code 4 instead of waiting for the API server to stop or the machine to power off.
-    #[arg(long)]
-    pub no_wait: bool,
-    /// Maximum time to wait at each step. The drain uses the timeouts of the cluster file's rollout section.
-    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = parse_timeout)]
-    pub timeout: Duration,
-}
-
-/// The facts about an old machine that only the operator can confirm.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub struct RetireConfirmations {
-    /// Confirm that no load balancer or DNS record sends API requests to this control plane.
-    #[arg(long)]
-    pub removed_from_load_balancer: bool,
-    /// Retire the machine although it has the only copy of PersistentVolumes.
-    #[arg(long)]
-    pub abandon_local_volumes: bool,
-    /// Confirm that the old OS no longer runs, if the machine died before its drain or its address still responds.
-    #[arg(long)]
-    pub powered_off: bool,
 }

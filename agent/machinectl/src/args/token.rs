@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::OutputArgs;
+use crate::output::OutputArgs;
 use crate::time::parse_duration;
 
 /// Subcommands of `machinectl token`.

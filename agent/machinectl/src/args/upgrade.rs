@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 
-use super::DrainAndForceArgs;
+use crate::options::drain::DrainAndForceArgs;
 use crate::time::parse_duration;
 
 /// Arguments of `machinectl upgrade`.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 
 use data_encoding::BASE64;
-pub(crate) use machine_config::chart_records::redact_chart_records as redact;
+use machine_cluster::chart_record::ChartRecord;
 use machine_config::chart_records::{CHART_PAYLOAD_MARKER, CHART_RECORD_PREFIX};
 use machine_pki::{REDACTED, Secret};
 use machined_proto::v1::GetConfigRequest;
@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 
 use super::generated::GeneratedField;
 use super::objects;
-use machine_cluster::chart_record::ChartRecord;
+
+pub(crate) use machine_config::chart_records::redact_chart_records as redact;
 
 /// A rendered chart and its stored form.
 pub(crate) struct Chart {

@@ -1,15 +1,14 @@
 //! Adds rendered Helm charts to the configs of a cluster file. Reading the file never runs Helm.
 
+use machine_cluster::chart_record::ChartRecord;
 use machine_cluster::file::{ChartEntry, ChartState};
 use machine_config::ValueError;
 
+use super::documents::InvalidFile;
 use super::{ClusterFile, invalid_file, unreadable_file};
-use crate::charts::record;
-use crate::charts::record::Chart;
+use crate::charts::record::{self, Chart};
 use crate::charts::{ChartRenderer, Regenerate, conflicts, helm_is_installed};
-use crate::documents::InvalidFile;
 use crate::failure::Failure;
-use machine_cluster::chart_record::ChartRecord;
 
 /// The part of a config's size limit that charts must leave for the cluster secrets, which grow
 /// during a rotation.

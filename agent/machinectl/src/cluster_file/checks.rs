@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use machine_cluster::file::{
     ClusterDefinition, ClusterFileProblem, MachineEntry, MachineState, RenderedConfig,
 };
+use machine_cluster::plan::MOVE_ENDPOINT_HINT;
 use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
 
 use super::addresses::{self, MachineAddresses, normalize_host};
 use super::machine_warnings::MachineWarnings;
 use super::target_of;
-use machine_cluster::plan::MOVE_ENDPOINT_HINT;
 
 #[derive(Default)]
 pub(super) struct ClusterChecks {

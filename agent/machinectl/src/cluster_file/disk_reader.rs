@@ -87,7 +87,7 @@ pub fn is_encrypted_file(path: &Path) -> bool {
     }
     let bytes = files::read_up_to_config_limit(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
-    let is_encrypted = bytes.starts_with(crate::encrypted::AGE_MAGIC)
+    let is_encrypted = bytes.starts_with(crate::secrets_file::encrypted::AGE_MAGIC)
         || text
             .trim_start()
             .starts_with("-----BEGIN AGE ENCRYPTED FILE-----")

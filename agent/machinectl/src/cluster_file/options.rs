@@ -29,7 +29,7 @@ pub(super) fn check_command_line_values(definition: &ClusterDefinition) -> Vec<C
         let version = release.version.parse::<OsVersion>().err();
         let version = version.map(|error| ("release.version".to_owned(), error.to_string()));
         let digests = release.files.iter().filter_map(|entry| {
-            let failure = crate::fetch::parse_digest(entry.digest.as_deref()?).err()?;
+            let failure = crate::releases::fetch::parse_digest(entry.digest.as_deref()?).err()?;
             Some((entry.field("digest"), failure.message))
         });
         for (path, why) in version.into_iter().chain(digests) {

@@ -5,7 +5,8 @@ use machine_config::ValueError;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 
 use super::options::time_zone_error;
-use crate::args::{DrainArgs, RolloutOptionArgs, parse_gate};
+use crate::options::drain::DrainArgs;
+use crate::options::rollout::{RolloutOptionArgs, parse_gate};
 use crate::time::{parse_duration, parse_timeout};
 
 /// The values of the `rollout` section, with defaults for omitted fields.

@@ -19,26 +19,24 @@ mod restarts;
 mod retired_keys;
 mod revision;
 mod survey;
-mod takeover;
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use machine_cluster::file::MachineEntry;
-
-pub(super) use converge::apply;
-
-use super::extension::delivery::Delivery;
-use crate::args::{ClusterPlanArgs, DiffClusterArgs, GlobalArgs};
-use crate::client::ApiConnection;
-use crate::cluster_file::{self, ClusterFile};
-use crate::failure::{Failure, FailureKind};
-use crate::identity::{self, ClientCertSpec};
-use crate::output;
-use crate::session::{self, Session};
-use crate::target::Target;
 use machine_cluster::plan::Goal;
 use machine_cluster::survey::takeover::TakeoverSettings;
+
+use crate::args::{ClusterPlanArgs, DiffClusterArgs};
+use crate::client::identity::{self, ClientCertSpec};
+use crate::client::session::{self, GlobalArgs, Session};
+use crate::client::target::Target;
+use crate::cluster_file::{self, ClusterFile};
+use crate::failure::{Failure, FailureKind};
+use crate::operations::extensions::Delivery;
+use crate::{output, takeover};
+
+pub(super) use converge::apply;
 
 /// The end of the user name in this command's client certificate. Machines record the name with
 /// each config generation, which is how a change by another command is recognized as drift.
@@ -133,8 +131,7 @@ impl ManagedCluster {
         let context = identity::new_context_with_client_cert(name, nodes, &file.secrets, &client)?;
         let mut warnings = Vec::new();
         let secrets_path = source.secrets.as_ref().or(file.definition.secrets.as_ref());
-        let next_secrets =
-            secrets_path.map(|path| super::rotate::signing_keys::next_secrets_path(path));
+        let next_secrets = secrets_path.map(|path| crate::secrets_file::next_secrets_path(path));
         if let Some(path) = next_secrets.filter(|path| path.exists()) {
             warnings.push(format!(
                 "a key rotation is in progress ({} exists), and a new machine gets the old keys; after adding a machine, run machinectl rotate start again",
@@ -154,7 +151,7 @@ impl ManagedCluster {
             ),
             extensions: extensions::open_files(&file)?,
             charts,
-            takeover: takeover::settings_of(&file).map(Box::new),
+            takeover: takeover::survey::settings_of(&file).map(Box::new),
             file_warnings: file.warnings(),
             warnings,
             file,
@@ -209,19 +206,6 @@ impl ManagedCluster {
     fn target(&self, machine: &MachineEntry) -> Option<Target> {
         let old = self.old_addresses.get(&machine.name).cloned();
         old.or_else(|| cluster_file::target_of(machine))
-    }
-
-    /// Connects to a machine that has a config. An enrolment bundle has a certificate for the same
-    /// name, and whoever holds the bundle must not receive secrets or be trusted about the cluster.
-    async fn connect_configured(&self, target: &Target) -> Result<ApiConnection, Failure> {
-        let link = self.session.connect(target).await?;
-        if link.is_configured() {
-            return Ok(link);
-        }
-        Err(
-            Failure::failed(format!("{target}: the machine no longer has a config"))
-                .with_next_step("see the machine's new state with: machinectl diff"),
-        )
     }
 
     /// Removes the values of encrypted files from a failure, which may quote a machine's message.

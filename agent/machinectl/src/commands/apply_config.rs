@@ -3,25 +3,24 @@
 
 mod key_rotation;
 
-use std::io::Write;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use machine_pki::code::EnrolmentCode;
 use machined_proto::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode};
 use serde_json::{Value, json};
 
-use super::extension::delivery::Delivery;
-use crate::args::{ApplyArgs, ApplyModeArg, GlobalArgs};
+use crate::args::{ApplyArgs, ApplyModeArg};
 use crate::charts::record;
-use crate::client::ClientTimeouts;
-use crate::documents::{self, ConfigDocument};
-use crate::enrol;
+use crate::client::connection::ClientTimeouts;
+use crate::client::enrol::{self, read_enrolment_code};
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::session::{self, GlobalArgs, Session};
+use crate::client::target::{self, Target};
+use crate::cluster_file::documents::{self, ConfigDocument};
 use crate::failure::Failure;
-use crate::fleet::{self, MachineOutcome};
-use crate::output::{self, format_table, pluralize, yes_or_no};
-use crate::session::{self, Session};
-use crate::target::{self, ContextNode, Target};
+use crate::operations::configs::{check_hostname_matches, match_configs_to_machines};
+use crate::operations::extensions::Delivery;
+use crate::output::{self, format_table, yes_or_no};
 use crate::time;
 use crate::wait::{self, WaitGoal, WaitOutcome};
 
@@ -84,98 +83,6 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
     fleet::report_failures(outcomes)
 }
 
-/// Matches each config to its target machine by hostname. A hostname that differs from the
-/// machine's name usually means the wrong file, so it is an error unless `rename` is set.
-pub(super) fn match_configs_to_machines(
-    node_args: &[String],
-    session: &Session,
-    mut documents: Vec<ConfigDocument>,
-    rename: bool,
-) -> Result<Vec<(Target, ConfigDocument)>, Failure> {
-    let context_nodes = &session.context.nodes;
-    let targets = match node_args {
-        // Without -n, the configs' hostnames select the machines.
-        [] => {
-            let names: Vec<String> = documents.iter().map(ConfigDocument::hostname).collect();
-            if let Some(name) = names
-                .iter()
-                .find(|name| !context_nodes.iter().any(|n| n.name == **name))
-            {
-                return Err(Failure::usage(format!(
-                    "context {} has no node named {name}",
-                    session.context.name
-                ))
-                .with_next_step(format!("specify the machine's address: -n {name}=ADDRESS")));
-            }
-            target::resolve_targets(&names, context_nodes)?
-        }
-        node_args => target::resolve_targets(node_args, context_nodes)?,
-    };
-    if targets.len() != documents.len() {
-        return Err(Failure::usage(format!(
-            "the numbers of configs and target machines differ: got {} for {}",
-            pluralize(documents.len(), "config"),
-            pluralize(targets.len(), "machine")
-        ))
-        .with_next_step("give one config per machine, because each has its own hostname"));
-    }
-    if let ([target], [document]) = (targets.as_slice(), documents.as_slice()) {
-        check_hostname_matches(target, context_nodes, document, rename)?;
-        return Ok(targets.into_iter().zip(documents).collect());
-    }
-    let mut pairs = Vec::new();
-    for target in targets {
-        let index = documents
-            .iter()
-            .position(|doc| doc.hostname() == target.label());
-        let index = index.ok_or_else(|| {
-            Failure::usage(format!(
-                "cannot match the target machine to a config: none of the configs has the hostname {}",
-                target.label()
-            ))
-        })?;
-        pairs.push((target, documents.swap_remove(index)));
-    }
-    Ok(pairs)
-}
-
-pub(super) fn check_hostname_matches(
-    target: &Target,
-    context_nodes: &[ContextNode],
-    document: &ConfigDocument,
-    rename: bool,
-) -> Result<(), Failure> {
-    let hostname = document.hostname();
-    let Some(name) = &target.name else {
-        // Two machines with the same hostname would displace each other in the cluster.
-        let other = context_nodes.iter().find(|node| node.name == hostname);
-        let context_target = other.and_then(|node| node.address.parse::<Target>().ok());
-        return match context_target.filter(|context_target| (&context_target.host, context_target.port) != (&target.host, target.port)) {
-            Some(context_target) => Err(Failure::refused(format!(
-                "config {} is for {hostname}, whose address in the context is {}, not {}",
-                document.path.display(),
-                context_target.address(),
-                target.address()
-            ))
-            .with_next_step(format!(
-                "check that this is the right config file; if machine {hostname} has a new address, use -n {hostname}={}",
-                target.host
-            ))),
-            None => Ok(()),
-        };
-    };
-    if rename || *name == hostname {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "config {} is for machine {hostname}, not for {name}",
-        document.path.display()
-    ))
-    .with_next_step(
-        "check that this is the right config file; to rename the machine, add --rename",
-    ))
-}
-
 async fn apply_to_machine(
     session: &Session,
     target: &Target,
@@ -188,7 +95,7 @@ async fn apply_to_machine(
     let enrolled = connection.awaits_enrolment();
     let response = if enrolled {
         require_auto_mode(args)?;
-        super::rotate::signing_keys::check_keys_of_new_machine(document)?;
+        crate::operations::configs::check_keys_of_new_machine(document)?;
         let generation = enrol::enrol_with_certificate(&connection, stream, args.dry_run).await?;
         ApplyConfigResponse {
             generation,
@@ -198,7 +105,7 @@ async fn apply_to_machine(
     } else {
         if !args.allow_chart_changes && document.bundle.config.role().is_control_plane() {
             let config = document.stream.expose();
-            Box::pin(super::chart_guard::check_config(
+            Box::pin(crate::operations::chart_guard::check_config(
                 &connection,
                 config,
                 args.dry_run,
@@ -307,7 +214,7 @@ async fn enrol_with_code(
     };
     check_hostname_matches(&target, context_nodes, document, args.rename)?;
     require_auto_mode(args)?;
-    super::rotate::signing_keys::check_keys_of_new_machine(document)?;
+    crate::operations::configs::check_keys_of_new_machine(document)?;
     let code = read_enrolment_code(code)?;
     let timeouts: ClientTimeouts = session::timeouts_from_args(common);
     let stream = document.stream.expose().as_bytes();
@@ -330,19 +237,6 @@ async fn enrol_with_code(
         }),
     };
     Ok(MachineOutcome { target, result })
-}
-
-pub(super) fn read_enrolment_code(text: &str) -> Result<EnrolmentCode, Failure> {
-    if text != "-" {
-        return enrol::parse_code(text);
-    }
-    let read_error = |error| Failure::usage(format!("cannot read the enrolment code: {error}"));
-    let mut out = std::io::stderr();
-    write!(out, "enrolment code from the machine's console: ").map_err(read_error)?;
-    out.flush().map_err(read_error)?;
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map_err(read_error)?;
-    enrol::parse_code(line.trim())
 }
 
 fn print_results(

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use machined_proto::v1::{BootstrapRequest, InspectRequest, Intermediate, VersionRequest};
-use serde_json::Value;
+use machined_proto::v1::BootstrapRequest;
 
-use crate::args::{GlobalArgs, WaitArgs};
-use crate::client::ApiConnection;
-use crate::command;
+use crate::args::WaitArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::target::{self, Target};
 use crate::failure::Failure;
-use crate::files;
-use crate::session::Session;
-use crate::target::{self, Target};
+use crate::operations::bootstrap::query_bootstrap_state;
 use crate::wait::{self, WaitGoal};
+use crate::{command, files};
 
 /// How long to wait for each of the context's other machines to report whether it is bootstrapped.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,25 +85,4 @@ async fn find_bootstrapped_peer(
     });
     let queries = futures_util::future::join_all(queries).await;
     queries.into_iter().flatten().next()
-}
-
-/// Whether the machine is bootstrapped or has a bootstrap request. Returns `false` if the machine
-/// does not report its state.
-pub(crate) async fn is_bootstrap_done_or_requested(connection: &ApiConnection) -> bool {
-    query_bootstrap_state(connection)
-        .await
-        .is_some_and(|(_, bootstrapped)| bootstrapped)
-}
-
-/// Returns the machine's role, and whether the machine has etcd state or a bootstrap request.
-pub(super) async fn query_bootstrap_state(connection: &ApiConnection) -> Option<(String, bool)> {
-    let mut machine = connection.machine_client();
-    let version = machine.version(VersionRequest {}).await.ok()?.into_inner();
-    let what = Intermediate::Observed.into();
-    let observed = machine.inspect(InspectRequest { what }).await.ok()?;
-    let observed: Value = serde_json::from_str(&observed.into_inner().json).ok()?;
-    let exists = |name: &str| observed[name]["probe"] == "seen";
-    let bootstrapped =
-        observed["bootstrap_ordered"] == true || exists("etcd_data") || exists("membership");
-    Some((version.role, bootstrapped))
 }

@@ -1,32 +1,9 @@
-//! Local clusters of containers or QEMU virtual machines, for experiments, learning and tests.
-//!
-//! All of a cluster's state is in one directory. It is written before any machine starts, so that
-//! `destroy` can clean up after an interrupted `create`.
+//! Dispatches the `cluster` subcommands, which manage local clusters.
 
-mod add;
-mod backend;
-mod choose_backend;
-mod cluster_file;
-mod container;
-mod create;
-mod emulator;
-mod forwarded;
-mod image;
-mod machine_files;
-mod manage;
-mod plan;
-mod probe;
-mod process;
-mod setup;
-mod start;
-mod state;
-mod tpm;
-mod vm;
-
-pub(crate) use forwarded::port_forwarded_kube_api_url;
-
-use crate::args::{GlobalArgs, LocalClusterCommand};
+use crate::args::LocalClusterCommand;
+use crate::client::session::GlobalArgs;
 use crate::failure::Failure;
+use crate::local_cluster::{add, create, manage, start};
 
 /// Runs a `machinectl cluster` subcommand.
 pub async fn run(global_args: &GlobalArgs, command: LocalClusterCommand) -> Result<(), Failure> {

@@ -2,22 +2,22 @@
 //! machine's stored config generations.
 
 use machined_proto::v1::{
-    ApplyConfigRequest, ApplyMode, ConfirmConfigRequest, Generation, GetConfigRequest,
-    GetConfigResponse, ListGenerationsRequest, RollbackConfigRequest,
+    ApplyConfigRequest, ApplyMode, ConfirmConfigRequest, Generation, GetConfigResponse,
+    RollbackConfigRequest,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use similar::TextDiff;
 
-use crate::args::{ConfigCommand, GlobalArgs, OutputArgs, OutputFormat};
+use crate::args::ConfigCommand;
 use crate::charts::record;
-use crate::client::ApiConnection;
-use crate::documents;
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::session::{GlobalArgs, Session};
+use crate::cluster_file::documents;
 use crate::failure::Failure;
-use crate::files;
-use crate::fleet::{self, MachineOutcome};
-use crate::output::{self, format_table, yes_or_no};
-use crate::session::Session;
-use crate::time;
+use crate::operations::configs::{fetch_config, list_generations};
+use crate::output::{self, OutputArgs, OutputFormat, format_table, yes_or_no};
+use crate::reports::machine::generation_to_json;
+use crate::{files, time};
 
 /// Runs a `config` subcommand.
 pub(super) async fn run(common: &GlobalArgs, command: ConfigCommand) -> Result<(), Failure> {
@@ -81,19 +81,6 @@ fn print_outcomes<T>(
     fleet::report_failures(outcomes)
 }
 
-/// Returns a config for display, with its secrets and its Helm chart records redacted.
-pub(super) async fn fetch_config(
-    link: &ApiConnection,
-    generation: u64,
-) -> Result<GetConfigResponse, Failure> {
-    let request = GetConfigRequest { generation };
-    let mut config = link
-        .await_response("config get", link.machine_client().get_config(request))
-        .await?;
-    config.document = record::redact(&config.document);
-    Ok(config)
-}
-
 async fn get(session: &Session, generation: u64, output: OutputArgs) -> Result<(), Failure> {
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         fetch_config(&session.connect(&target).await?, generation).await
@@ -115,15 +102,6 @@ async fn get(session: &Session, generation: u64, output: OutputArgs) -> Result<(
         files::print_to_stdout(&output::to_json_or_yaml(&value, output.format)?)?;
     }
     fleet::report_failures(outcomes)
-}
-
-pub(super) async fn list_generations(link: &ApiConnection) -> Result<Vec<Generation>, Failure> {
-    let mut machine = link.machine_client();
-    let call = machine.list_generations(ListGenerationsRequest {});
-    Ok(link
-        .await_response("config history", call)
-        .await?
-        .generations)
 }
 
 async fn history(session: &Session, output: OutputArgs) -> Result<(), Failure> {
@@ -162,17 +140,6 @@ async fn history(session: &Session, output: OutputArgs) -> Result<(), Failure> {
     fleet::report_failures(outcomes)
 }
 
-pub(super) fn generation_to_json(generation: &Generation) -> Value {
-    json!({
-        "number": generation.number,
-        "current": generation.current,
-        "state": generation.state,
-        "accepted": time::format_timestamp(generation.accepted_ms),
-        "by": generation.by,
-        "digest": generation.digest,
-    })
-}
-
 async fn rollback(
     session: &Session,
     generation: u64,
@@ -184,7 +151,10 @@ async fn rollback(
         |target| async move {
             let link = session.connect(&target).await?;
             if !allow_chart_changes {
-                Box::pin(super::chart_guard::check_rollback(&link, generation)).await?;
+                Box::pin(crate::operations::chart_guard::check_rollback(
+                    &link, generation,
+                ))
+                .await?;
             }
             let request = RollbackConfigRequest {
                 generation,

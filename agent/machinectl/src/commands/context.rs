@@ -6,18 +6,15 @@ use std::path::Path;
 use machine_pki::{CertificateFacts, Secret};
 use serde_json::{Value, json};
 
-use crate::args::{AddContextArgs, ContextCommand, GlobalArgs};
-use crate::cluster_file::ClusterFile;
-use crate::command;
-use crate::context::{Context, Contexts};
-use crate::documents;
+use crate::args::{AddContextArgs, ContextCommand};
+use crate::client::context::{Context, Contexts};
+use crate::client::identity::{self, ClientCertSpec};
+use crate::client::session::{self, GlobalArgs};
+use crate::client::target::parse_nodes;
+use crate::cluster_file::{ClusterFile, documents};
 use crate::failure::Failure;
-use crate::files;
-use crate::identity::{self, ClientCertSpec};
 use crate::output::{self, format_table, pluralize};
-use crate::session;
-use crate::target::{ContextNode, Target};
-use crate::time;
+use crate::{command, files, time};
 
 /// Runs a `context` subcommand.
 pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Failure> {
@@ -164,24 +161,6 @@ fn validate_credentials(
         )));
     }
     Ok(context)
-}
-
-pub(super) fn parse_nodes(node_args: &[String]) -> Result<Vec<ContextNode>, Failure> {
-    let targets: Result<Vec<Target>, _> = node_args
-        .iter()
-        .map(|text| text.parse::<Target>())
-        .collect();
-    let targets = targets.map_err(|e| Failure::usage(e.to_string()))?;
-    let mut nodes: Vec<ContextNode> = Vec::with_capacity(targets.len());
-    for node in targets.iter().map(Target::to_context_node) {
-        if nodes.iter().any(|other| other.name == node.name) {
-            let message = format!("duplicate node name {}", node.name);
-            return Err(Failure::usage(message)
-                .with_next_step("give each node listed with -n a unique name"));
-        }
-        nodes.push(node);
-    }
-    Ok(nodes)
 }
 
 fn certificate_facts(context: &Context) -> Option<CertificateFacts> {

@@ -6,31 +6,27 @@ mod ca_scanner;
 pub(super) mod maintenance;
 mod operations;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use machined_proto::v1::{
     EtcdForfeitLeadershipRequest, EtcdMember, EtcdMembersRequest, EtcdRemoveMemberRequest,
-    EtcdSnapshotRequest, EtcdSnapshotResponse,
+    EtcdSnapshotRequest,
 };
 use serde_json::json;
 use tonic::transport::Channel;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
-use crate::args::{EtcdCommand, GlobalArgs, OutputArgs, SnapshotArgs};
-use crate::client::ApiConnection;
+use crate::args::{EtcdCommand, SnapshotArgs};
+use crate::client::connection::ApiConnection;
+use crate::client::fleet;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
-use crate::fleet;
-use crate::output::{self, format_table, yes_or_no};
-use crate::session::Session;
+use crate::operations::etcd_snapshot::receive_snapshot;
+use crate::output::{self, OutputArgs, format_table, yes_or_no};
+use crate::reports::etcd::member_to_json;
 use crate::time;
-use machine_plan::etcd::snapshot::SnapshotChecksumVerifier;
-
-/// How often the progress of a snapshot download is printed.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-
-const MIB: u64 = 1 << 20;
 
 /// Runs an `etcd` subcommand.
 pub(super) async fn run(common: &GlobalArgs, command: EtcdCommand) -> Result<(), Failure> {
@@ -125,18 +121,6 @@ async fn members(session: &Session, output: OutputArgs) -> Result<(), Failure> {
     })
 }
 
-fn member_to_json(member: &EtcdMember) -> serde_json::Value {
-    json!({
-        "id": format!("{:x}", member.id),
-        "name": member.name,
-        "peerURLs": member.peer_urls,
-        "learner": member.learner,
-        "leader": member.leader,
-        "appliedIndex": member.applied_index,
-        "silent": member.silent,
-    })
-}
-
 fn member_name(member: &EtcdMember) -> String {
     match member.name.as_str() {
         "" => "(not started)".to_owned(),
@@ -223,46 +207,4 @@ async fn snapshot(
         args.file.display(),
         time::format_duration(started.elapsed())
     ))
-}
-
-/// Receives a snapshot stream and passes each chunk to `write`. Returns the size and SHA-256
-/// digest, or an error if the snapshot is incomplete.
-pub(super) async fn receive_snapshot(
-    chunk_timeout: Duration,
-    link: &ApiConnection,
-    verb: &str,
-    mut stream: Streaming<EtcdSnapshotResponse>,
-    mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<(u64, String), Failure> {
-    let (mut checked, mut last_report) = (SnapshotChecksumVerifier::default(), Instant::now());
-    loop {
-        let part = tokio::time::timeout(chunk_timeout, stream.message()).await;
-        let part = part.map_err(|_| {
-            let waited = time::format_duration(chunk_timeout);
-            Failure::unreachable(format!(
-                "{}: {verb}: the etcd snapshot download stalled: no data received for {waited}",
-                link.target()
-            ))
-        })?;
-        let Some(part) = part.map_err(|status| link.grpc_status_to_failure(verb, &status))? else {
-            break;
-        };
-        checked.hash_chunk(&part.blob);
-        write(&part.blob)?;
-        if last_report.elapsed() >= PROGRESS_INTERVAL {
-            last_report = Instant::now();
-            let all = checked.size() + part.remaining_bytes;
-            let (received_mib, all) = (checked.size() / MIB, all.div_ceil(MIB));
-            crate::tell!("received {received_mib} of {all} MiB of the etcd snapshot");
-        }
-    }
-    let size = checked.size();
-    let digest = checked.verify_and_return_sha256().map_err(|why| {
-        Failure::failed(format!(
-            "{}: {verb}: {why}; the download was discarded",
-            link.target()
-        ))
-        .with_next_step("retry the etcd snapshot download, or choose another machine with -n NODE")
-    })?;
-    Ok((size, digest))
 }

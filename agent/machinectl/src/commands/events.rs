@@ -3,11 +3,13 @@
 use machined_proto::v1::{Event, EventsRequest};
 use serde_json::{Value, json};
 
-use crate::args::{EventsArgs, GlobalArgs, OutputFormat};
-use crate::client::ApiConnection;
+use crate::args::EventsArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::streams;
 use crate::failure::Failure;
-use crate::session::Session;
-use crate::streams;
+use crate::output::OutputFormat;
+use crate::reports::logs::format_event;
 use crate::time;
 
 /// Prints the events of all selected machines as they arrive.
@@ -36,18 +38,6 @@ pub(super) async fn run(common: &GlobalArgs, args: EventsArgs) -> Result<(), Fai
         },
     )
     .await
-}
-
-pub(super) fn format_event(node: Option<&str>, event: &Event) -> String {
-    let node = node.map(|node| format!("{node} ")).unwrap_or_default();
-    format!(
-        "{node}{} {} {} {}: {}\n",
-        event.number,
-        time::format_timestamp(event.time_ms),
-        event.kind,
-        event.object,
-        event.message
-    )
 }
 
 fn event_to_json(node: Option<&str>, event: &Event) -> Value {

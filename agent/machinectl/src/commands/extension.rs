@@ -1,26 +1,22 @@
-//! The `extension` commands, and the delivery of extension files that other commands share.
+//! The `extension` commands.
 
-pub(super) mod delivery;
-pub(super) mod file;
 #[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;
 
-use machine_config::Role;
-use machined_proto::v1::{ExtensionStatus, ListExtensionsResponse, VersionRequest};
+use machined_proto::v1::ListExtensionsResponse;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::architecture;
-use crate::args::{ExtensionCommand, GlobalArgs, OutputArgs};
-use crate::client::ApiConnection;
+use crate::args::ExtensionCommand;
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::{architecture, fleet};
 use crate::failure::Failure;
-use crate::output::{self, format_table};
-use crate::session::Session;
-use crate::{files, fleet};
-use delivery::Transfer;
-use file::ExtensionFiles;
+use crate::files;
+use crate::operations::extensions::{self, Transfer, is_control_plane, refusal};
+use crate::output::{self, OutputArgs, format_table};
+use crate::releases::extension_file::ExtensionFiles;
 
 /// Runs an `extension` subcommand.
 pub(super) async fn run(common: &GlobalArgs, command: ExtensionCommand) -> Result<(), Failure> {
@@ -44,7 +40,7 @@ struct ListedExtension {
 async fn list(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
-        let listed = delivery::list(&session.connect(&target).await?).await?;
+        let listed = extensions::list(&session.connect(&target).await?).await?;
         let extensions = describe_extensions(&listed);
         Ok((listed.status.unwrap_or_default(), extensions))
     })
@@ -86,11 +82,6 @@ async fn list(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
         ) + &notes
     })?;
     fleet::report_failures(outcomes)
-}
-
-/// Returns why a machine has rolled back the extensions that its config and its files select.
-pub(super) fn refusal(status: &ExtensionStatus) -> Option<&str> {
-    (!status.failure.is_empty() && status.failed == status.next).then_some(&status.failure)
 }
 
 fn describe_extensions(listed: &ListExtensionsResponse) -> Vec<ListedExtension> {
@@ -141,8 +132,10 @@ async fn push(common: &GlobalArgs, paths: &[PathBuf]) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let outcomes = fleet::run_concurrently(session.targets()?, |target| async move {
         let link = session.connect(&target).await?;
-        let (listed, is_control_plane) =
-            (delivery::list(&link).await?, is_control_plane(&link).await?);
+        let (listed, is_control_plane) = (
+            extensions::list(&link).await?,
+            is_control_plane(&link).await?,
+        );
         let status = listed.status.clone().unwrap_or_default();
         let support = architecture::query_support(&link).await?;
         files.require_architecture((target.label(), support.own), |_| !common.node.is_empty())?;
@@ -192,12 +185,4 @@ async fn push(common: &GlobalArgs, paths: &[PathBuf]) -> Result<(), Failure> {
         rows,
     ))?;
     fleet::report_failures(outcomes)
-}
-
-pub(super) async fn is_control_plane(link: &ApiConnection) -> Result<bool, Failure> {
-    let mut client = link.machine_client();
-    let version = link
-        .await_response("version", client.version(VersionRequest {}))
-        .await?;
-    Ok(version.role == Role::ControlPlane.as_str())
 }

@@ -8,12 +8,12 @@ use machine_plan::facts::HostFacts;
 use machine_plan::reconcile::desired::DesiredState;
 use serde_json::Value;
 
-use super::generate::generate_error_to_failure;
-use super::render::PLACEHOLDER_IP;
-use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
-use crate::documents;
+use crate::args::ConfigFileArgs;
+use crate::cluster_file::documents::{self, PLACEHOLDER_IP};
 use crate::failure::Failure;
-use crate::{files, output};
+use crate::files;
+use crate::output::{self, OutputArgs, OutputFormat};
+use crate::secrets_file::generate::generate_error_to_failure;
 
 /// Prints the container images that the given configs need, for mirroring to a private registry.
 pub(super) fn print_required_container_images(

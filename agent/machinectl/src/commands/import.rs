@@ -14,19 +14,21 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use machine_config::generate as make;
-use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, NetworkAddon, Role};
+use machine_config::{
+    ClusterSecrets, KubernetesVersion, MachineConfig, NetworkAddon, Role, generate as make,
+};
 use machine_import::{ImportError, ImportOptions, ImportedConfig, InputFile};
 
 use self::folder::ExistingConfigs;
 use self::retry::{corrected_command, missing_secrets_reason, suggested_flags};
-use super::generate::{checks, generate_error_to_failure, load_or_generate_secrets};
 use crate::args::{ImportCommand, ImportKubeadmArgs, MachineRole};
+use crate::cluster_file::config_dir::check_same_cluster_and_settings;
+use crate::cluster_file::documents;
 use crate::command;
-use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::secrets_file::SecretsWrite;
+use crate::secrets_file::generate::{generate_error_to_failure, load_or_generate_secrets};
 
 /// Runs an `import` subcommand.
 pub(super) async fn run(command: ImportCommand) -> Result<(), Failure> {
@@ -163,11 +165,7 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     if text.is_some() || args.place.secrets.is_some() {
         print_default_notes(args, tool, &config);
     }
-    checks::check_same_cluster_and_settings(
-        &folder,
-        std::slice::from_ref(&documents),
-        args.place.force,
-    )?;
+    check_same_cluster_and_settings(&folder, std::slice::from_ref(&documents), args.place.force)?;
     files::create_dirs(&folder, FilePermissions::Owner)?;
     if let Some(text) = &text {
         SecretsWrite::plain(&secrets_path, text)?.create()?;

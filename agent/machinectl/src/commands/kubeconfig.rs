@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use machined_proto::v1::KubeconfigRequest;
 
-use crate::args::{GlobalArgs, KubeconfigArgs};
+use crate::args::KubeconfigArgs;
+use crate::client::context;
+use crate::client::identity::{self, ClientCertSpec};
+use crate::client::session::{GlobalArgs, Session};
 use crate::cluster_file::{self, ClusterFile};
-use crate::context;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::identity::{self, ClientCertSpec};
 use crate::kubeconfig::{self, MergeOptions};
-use crate::session::Session;
 
 /// Fetches an admin kubeconfig and merges it into the local kubeconfig file, or prints it.
 pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(), Failure> {

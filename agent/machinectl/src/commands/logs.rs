@@ -1,13 +1,15 @@
 //! The `logs` and `dmesg` commands, which stream a machine's journal, pod logs and kernel log.
 
 use jiff::Timestamp;
-use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest, PodLogsRequest};
+use machined_proto::v1::{DmesgRequest, LogsRequest, PodLogsRequest};
 
-use crate::args::{ClientRole, GlobalArgs, LogsArgs};
-use crate::client::ApiConnection;
+use crate::args::LogsArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::identity::ClientRole;
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::streams;
 use crate::failure::Failure;
-use crate::session::Session;
-use crate::streams;
+use crate::reports::logs::format_log_line;
 use crate::time;
 
 /// Prints the log of a pod, or the journal of one systemd unit or of all units.
@@ -95,7 +97,7 @@ async fn print_pod_log(session: &Session, args: LogsArgs, since_ms: i64) -> Resu
             } else {
                 host.static_pod_logs(request.clone())
                     .await
-                    .map_err(super::host::recognize_older_agent)
+                    .map_err(crate::reports::host::recognize_older_agent)
             }
         },
         |node, line| Some(format_log_line(node, line, false)),
@@ -122,42 +124,4 @@ pub(super) async fn dmesg(common: &GlobalArgs, follow: bool, raw: bool) -> Resul
         |node, line| Some(format_log_line(node, line, false)),
     )
     .await
-}
-
-pub(super) fn format_log_line(node: Option<&str>, line: &LogLine, with_unit: bool) -> String {
-    let node = node.map(|node| format!("{node} ")).unwrap_or_default();
-    let unit = if with_unit {
-        format!("{} ", line.unit)
-    } else {
-        String::new()
-    };
-    // Replace control characters, so that log content cannot send escape sequences to the terminal.
-    let message: String = line
-        .message
-        .chars()
-        .map(|c| if c.is_control() && c != '\t' { ' ' } else { c })
-        .collect();
-    format!(
-        "{node}{} {unit}{message}\n",
-        time::format_timestamp(line.time_ms)
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn escape_characters_are_removed_from_log_lines() {
-        let line = LogLine {
-            time_ms: 1,
-            unit: "kubelet.service".into(),
-            message: "a\u{1b}[2Jb\tc".into(),
-            priority: 6,
-        };
-        assert_eq!(
-            format_log_line(None, &line, true),
-            "1970-01-01T00:00:00Z kubelet.service a [2Jb\tc\n"
-        );
-    }
 }

@@ -11,10 +11,10 @@ use machine_config::installer_data::{
 };
 
 use crate::args::CreateInstallerImageArgs;
-use crate::documents;
+use crate::client::identity;
+use crate::cluster_file::documents;
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
-use crate::identity;
 use crate::time;
 
 /// How many bytes of the image are read or written at a time.

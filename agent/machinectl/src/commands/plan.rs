@@ -4,12 +4,12 @@
 use machined_proto::v1::{InspectRequest, Intermediate};
 use serde_json::{Map, Value, json};
 
-use crate::args::{GlobalArgs, OutputFormat, PlanArgs, PlanOutputSection};
+use crate::args::{PlanArgs, PlanOutputSection};
+use crate::client::fleet;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet;
-use crate::output;
-use crate::session::Session;
+use crate::output::{self, OutputFormat};
 
 /// Prints the plan, desired state or observed state of each selected machine.
 pub(super) async fn print_reconcile_plan_or_state(

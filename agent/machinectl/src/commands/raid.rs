@@ -15,12 +15,12 @@ use machined_proto::v1::{
 };
 use serde_json::{Value, json};
 
-use crate::args::{GlobalArgs, RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
+use crate::args::{RaidCommand, RaidStatusArgs, ReplaceRaidDiskArgs};
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::fleet::{self, MachineOutcome};
 use crate::output::{self, format_table};
-use crate::session::Session;
-use crate::target::Target;
 use crate::wait::{PollOutcome, ProgressPrinter};
 use crate::{files, name, time};
 
@@ -284,7 +284,7 @@ fn confirm(serial: &str) -> Result<(), Failure> {
         )
         .with_next_step("to confirm without a prompt, run the same command with --yes"));
     }
-    if super::reset::confirm_by_typing(serial) {
+    if crate::output::confirm_by_typing(serial) {
         Ok(())
     } else {
         Err(Failure::failed(

@@ -17,14 +17,10 @@ use serde_json::Value;
 use crate::args::RenderArgs;
 use crate::charts::record;
 use crate::cluster_file::ClusterFile;
-use crate::documents::{self, ConfigDocument};
+use crate::cluster_file::documents::{self, ConfigDocument, PLACEHOLDER_IP};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::output::pluralize;
-
-/// Stands in for a machine's unknown address. It is from the range reserved for documentation, so
-/// no real machine has it.
-pub(super) const PLACEHOLDER_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
 /// The name of the output file for the Kubernetes objects, next to the machine's rendered
 /// directories.

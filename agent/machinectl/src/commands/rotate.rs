@@ -1,10 +1,12 @@
 //! Dispatches the `rotate` subcommands.
 
 mod encryption_key;
-pub(super) mod signing_keys;
+pub(crate) mod recovery_key;
+mod signing_keys;
 mod takeover;
 
-use crate::args::{GlobalArgs, RotateCommand};
+use crate::args::RotateCommand;
+use crate::client::session::GlobalArgs;
 use crate::cluster_file;
 use crate::failure::Failure;
 
@@ -16,8 +18,8 @@ pub(super) async fn run(common: &GlobalArgs, command: &RotateCommand) -> Result<
         RotateCommand::Advance(args) => Box::pin(signing_keys::advance(common, args)).await,
         RotateCommand::EncryptionKey(args) => encryption_key::rotate_encryption_key(args),
         RotateCommand::RecoveryKey { folder, keys } => match cluster_file::find_in_dir(folder) {
-            Some(path) => super::recovery_key::rotate_secret_of_cluster_file(&path, keys),
-            None => super::recovery_key::rotate_recovery_keys(folder, keys),
+            Some(path) => recovery_key::rotate_secret_of_cluster_file(&path, keys),
+            None => recovery_key::rotate_recovery_keys(folder, keys),
         },
     }
 }

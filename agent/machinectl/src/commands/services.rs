@@ -1,14 +1,14 @@
 //! The `services` command, which lists or restarts a machine's systemd services.
 
-use machined_proto::v1::{ListServicesRequest, RestartServiceRequest, Service};
-use serde_json::json;
+use machined_proto::v1::{ListServicesRequest, RestartServiceRequest};
 
-use crate::args::{GlobalArgs, OutputArgs, ServicesArgs, ServicesCommand};
+use crate::args::{ServicesArgs, ServicesCommand};
+use crate::client::fleet;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet;
-use crate::output::{self, format_table};
-use crate::session::Session;
+use crate::output::{self, OutputArgs, format_table};
+use crate::reports::machine::service_to_json;
 
 /// Lists or restarts services.
 pub(super) async fn run(common: &GlobalArgs, args: ServicesArgs) -> Result<(), Failure> {
@@ -46,16 +46,6 @@ async fn list(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
         format_table(&header, rows)
     })?;
     fleet::report_failures(outcomes)
-}
-
-pub(super) fn service_to_json(service: &Service) -> serde_json::Value {
-    json!({
-        "name": service.name,
-        "activeState": service.active_state,
-        "subState": service.sub_state,
-        "result": service.result,
-        "restarts": service.restarts,
-    })
 }
 
 async fn restart(common: &GlobalArgs, name: &str) -> Result<(), Failure> {

@@ -4,17 +4,15 @@
 use machine_plan::formats::api_states::{OsUpgradeState, StageVerdict};
 use machine_plan::storage::encryption::UnlockedBy;
 use machined_proto::v1::{StatusRequest, StatusResponse};
-use serde_json::{Value, json};
 
-use super::rollout::display;
-use crate::args::{GlobalArgs, OutputArgs, WaitArgs};
+use crate::args::WaitArgs;
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
-use crate::fleet::{self, MachineOutcome};
-use crate::name;
-use crate::output::{self, format_table, yes_or_no};
-use crate::session::Session;
-use crate::time;
+use crate::output::{self, OutputArgs, format_table, yes_or_no};
+use crate::reports::machine::status_to_json;
 use crate::wait::{self, WaitGoal};
+use crate::{name, reports, time};
 
 /// Prints the status of the selected machines. With `--wait`, first waits until they are ready.
 pub(super) async fn run(
@@ -130,12 +128,12 @@ fn format_status_table(outcomes: &[MachineOutcome<StatusResponse>]) -> String {
             text.push_str(&next_step_line(&next));
         }
     }
-    if let Some(rollout) =
-        display::freshest_rollout_status(fleet::successes(outcomes).map(|(_, status)| status))
-    {
+    if let Some(rollout) = reports::rollout::freshest_rollout_status(
+        fleet::successes(outcomes).map(|(_, status)| status),
+    ) {
         text.push_str(&format!(
             "\n{}{}",
-            display::summary_line(rollout),
+            reports::rollout::summary_line(rollout),
             next_step_line(&rollout.next_step)
         ));
     }
@@ -164,57 +162,4 @@ fn next_step_line(next: &str) -> String {
         "" => String::new(),
         next => format!("\n  next: {next}"),
     }
-}
-
-/// Converts a machine's status to its `-o json` form.
-pub(super) fn status_to_json(status: &StatusResponse) -> Value {
-    let stages = status.stages.iter().map(|stage| {
-        json!({
-            "name": stage.name, "verdict": stage.verdict, "message": stage.message,
-            "cause": stage.cause, "nextStep": stage.next_step,
-        })
-    });
-    let conditions = status.conditions.iter().map(|condition| {
-        json!({
-            "name": condition.name,
-            "object": condition.object,
-            "message": condition.message,
-            "nextStep": condition.next_step,
-            "since": time::format_timestamp(condition.since_ms),
-            "log": condition.log,
-        })
-    });
-    let encrypted_volumes = status.encrypted_volumes.iter().map(|volume| {
-        let mut words = volume.unlocked_by.split(' ');
-        let (method, thumbprints) = (words.next(), words.collect::<Vec<_>>());
-        json!({ "name": volume.name, "unlockedBy": method, "recoveryKeyId": volume.recovery_key_id, "tangThumbprints": thumbprints })
-    });
-    json!({
-        "hostname": status.hostname,
-        "role": status.role,
-        "generation": status.generation,
-        "lookedAt": status.looked_at,
-        "system": status.system.as_ref().map(|system| json!({
-            "running": system.running,
-            "other": system.other,
-            "tried": system.tried,
-            "state": system.state,
-            "message": system.message,
-            "since": time::format_timestamp(system.since_ms),
-        })),
-        "encryptedVolumes": encrypted_volumes.collect::<Vec<_>>(),
-        "settled": status.settled,
-        "nodeReady": status.node_ready,
-        "stages": stages.collect::<Vec<_>>(),
-        "conditions": conditions.collect::<Vec<_>>(),
-        "looks": status.looks,
-        "lastEvent": status.last_event,
-        "revertAt": time::format_timestamp(status.revert_at_ms),
-        "nextBoot": status.next_boot,
-        "rollout": status.rollout.as_ref().map(display::to_json_without_machines),
-        "goingDown": status.going_down,
-        "order": status.order.as_ref().map(|operation| json!({
-            "id": operation.id, "verb": operation.verb, "by": operation.by, "since": time::format_timestamp(operation.ordered_ms),
-        })),
-    })
 }

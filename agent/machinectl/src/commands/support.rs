@@ -15,13 +15,14 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use jiff::Timestamp;
 
-use crate::args::{ClientRole, GlobalArgs, SupportBundleArgs};
-use crate::commands::health;
+use crate::args::SupportBundleArgs;
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::identity::ClientRole;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
-use crate::fleet::{self, MachineOutcome};
 use crate::output::pluralize;
-use crate::session::Session;
+use crate::reports::health;
 use crate::time;
 use archive::SupportArchive;
 use machine::{CollectOptions, CollectedMachineData};

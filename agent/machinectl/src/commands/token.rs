@@ -11,14 +11,12 @@ use machined_proto::v1::{
 };
 use serde_json::json;
 
-use crate::args::{CreateTokenArgs, GlobalArgs, OutputArgs, TokenCommand};
-use crate::client::ApiConnection;
-use crate::command;
+use crate::args::{CreateTokenArgs, TokenCommand};
+use crate::client::connection::ApiConnection;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
-use crate::files;
-use crate::output::{self, format_table};
-use crate::session::Session;
-use crate::time;
+use crate::output::{self, OutputArgs, format_table};
+use crate::{command, files, time};
 
 /// A placeholder for validating the rest of a request when the machine will generate the token.
 const PLACEHOLDER_TOKEN: &str = "aaaaaa.aaaaaaaaaaaaaaaa";

@@ -2,7 +2,6 @@
 //! change one machine at a time. Each machine must be healthy on its new version before the next
 //! starts.
 
-pub(super) mod file;
 mod outcome;
 pub(super) mod rollback;
 
@@ -16,21 +15,20 @@ use machined_proto::v1::{
     UpgradeWish, VersionRequest,
 };
 
-use super::drain;
-use super::extension::delivery::{self, Needs, Transfer};
-use super::extension::file::ExtensionFiles;
-use crate::args::{DrainAndForceArgs, GlobalArgs, UpgradeArgs};
-use crate::client::ApiConnection;
-use crate::command;
+use crate::args::UpgradeArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::files;
-use crate::fleet::{self, MachineOutcome};
+use crate::operations::drain;
+use crate::operations::extensions::{self, Needs, Transfer};
+use crate::options::drain::DrainAndForceArgs;
 use crate::output::format_table;
-use crate::session::Session;
-use crate::target::Target;
-use crate::time;
+use crate::releases::extension_file::ExtensionFiles;
+use crate::releases::release_file::ReleaseFile;
 use crate::wait::{self, ProgressPrinter, WaitGoal};
-use file::ReleaseFile;
+use crate::{command, files, time};
 use outcome::{SwitchOutcome, switch_outcome};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -274,12 +272,12 @@ async fn extension_transfers<'a>(
     if files.is_empty() {
         return Ok(Vec::new());
     }
-    let listed = delivery::list(link).await?;
+    let listed = extensions::list(link).await?;
     let Some(status) = &listed.status else {
         return Ok(Vec::new());
     };
     let kept = listed.files.iter().map(|file| file.name.clone()).collect();
-    let shared = super::extension::is_control_plane(link)
+    let shared = crate::operations::extensions::is_control_plane(link)
         .await?
         .then_some(&kept);
     Ok(Needs {

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use machine_config::{ConfigValidationError, generate};
 use serde_json::{Value, json};
 
-use crate::args::{ConfigFileArgs, OutputArgs, OutputFormat};
+use crate::args::ConfigFileArgs;
+use crate::cluster_file::documents::{self, ConfigDocument, InvalidFile, ParsedFile};
 use crate::cluster_file::{ClusterFile, is_encrypted_file};
-use crate::documents::{self, ConfigDocument, InvalidFile, ParsedFile};
 use crate::failure::Failure;
+use crate::files;
+use crate::output::{self, OutputArgs, OutputFormat};
 use crate::secrets_file::{DecryptedFile, SecretsFile, SecretsKeyArgs};
-use crate::{files, output};
 
 /// Validates each file and prints what it contains. An invalid file does not stop the others from
 /// being checked.

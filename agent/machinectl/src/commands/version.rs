@@ -1,14 +1,14 @@
 //! The `version` command, which shows the versions of the CLI and of machines.
 
 use machine_config::Architecture;
-use machined_proto::v1::{VersionRequest, VersionResponse};
-use serde_json::{Value, json};
+use machined_proto::v1::VersionRequest;
+use serde_json::json;
 
-use crate::args::{GlobalArgs, OutputArgs};
+use crate::client::fleet;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
-use crate::fleet;
-use crate::output::{self, format_table};
-use crate::session::Session;
+use crate::output::{self, OutputArgs, format_table};
+use crate::reports::machine::version_to_json;
 
 /// Prints the client version and, if nodes are named with `-n`, the versions that they run.
 pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), Failure> {
@@ -55,18 +55,4 @@ pub(super) async fn run(common: &GlobalArgs, output: OutputArgs) -> Result<(), F
         },
     )?;
     fleet::report_failures(outcomes)
-}
-
-pub(super) fn version_to_json(response: &VersionResponse) -> Value {
-    json!({
-        "version": response.version,
-        "systemVersion": response.system_version,
-        "hostname": response.hostname,
-        "role": response.role,
-        "kubernetesVersion": response.kubernetes_version,
-        "os": response.os,
-        "kernel": response.kernel,
-        "architecture": Architecture::from_features(&response.features),
-        "bootId": response.boot_id,
-    })
 }

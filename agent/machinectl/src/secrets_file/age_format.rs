@@ -10,7 +10,7 @@ use machine_pki::Secret;
 use zeroize::Zeroizing;
 
 use super::SecretsKeyArgs;
-use crate::encrypted::AGE_MAGIC;
+use super::encrypted::AGE_MAGIC;
 use crate::failure::Failure;
 use crate::files;
 

@@ -8,10 +8,10 @@ use super::{
     OperationDeadline, OperationTimeout, POLL_INTERVAL, ProgressPrinter, WaitGoal, fetch_boot_id,
     until_goal_with_printer,
 };
-use crate::client::ApiConnection;
+use crate::client::connection::ApiConnection;
+use crate::client::session::Session;
+use crate::client::target::Target;
 use crate::failure::{Failure, FailureKind};
-use crate::session::Session;
-use crate::target::Target;
 use crate::time;
 
 /// Waits until the machine has rebooted and is ready. `before` is the previous boot ID. `down` is

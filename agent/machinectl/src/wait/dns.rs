@@ -7,10 +7,10 @@ use machined_proto::v1::Condition;
 use tokio::time::Instant;
 
 use super::{ProgressPrinter, fetch_status};
-use crate::client::ApiConnection;
+use crate::client::connection::ApiConnection;
+use crate::client::session::Session;
+use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::session::Session;
-use crate::target::Target;
 use crate::time;
 
 const NOT_READY_CONDITION: &str = "dns-not-ready";

@@ -1,7 +1,8 @@
 //! Tests the `release` section.
 
-use super::*;
 use machine_config::Architecture;
+
+use super::*;
 
 const MACHINES: &str = "machines: {cp1: {role: controlplane, address: 192.0.2.11}}\n";
 

@@ -8,8 +8,7 @@ mod settings;
 use super::{Findings, Review};
 use crate::plan::{Action, Blocker, BlockerKind, Plan};
 use crate::survey::Survey;
-use crate::survey::takeover::QueryError;
-use crate::survey::takeover::TakeoverSurvey;
+use crate::survey::takeover::{QueryError, TakeoverSurvey};
 
 impl Review<'_> {
     pub(super) fn check_takeover(&self, found: &mut Findings) {

@@ -1,10 +1,10 @@
 //! Tests the guards against outdated files and against spreading a bad change.
 
-use crate::file::FieldChange;
 use jiff::Timestamp;
 use machine_config::RotationScope;
 
 use super::*;
+use crate::file::FieldChange;
 
 #[test]
 fn older_revision_updates_or_resets_a_machine_only_on_request() {

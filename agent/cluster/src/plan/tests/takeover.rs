@@ -6,10 +6,9 @@ use machine_pki::CaKind;
 use super::BlockerKind::*;
 use super::*;
 use crate::survey::takeover::{
-    ApiServer, KeyFacts, KeyMismatch, LiveCluster, LiveEtcd, LiveNode, TakeoverSettings,
-    TakeoverSurvey,
+    ApiServer, KeyFacts, KeyMismatch, LiveCluster, LiveEtcd, LiveNode, QueryError, QueryErrorKind,
+    TakeoverSettings, TakeoverSurvey,
 };
-use crate::survey::takeover::{QueryError, QueryErrorKind};
 
 const CONFIG: &str = "apiVersion: machined/v1
 kind: MachineConfig

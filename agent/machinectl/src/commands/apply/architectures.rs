@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use machine_cluster::file::ReleaseFileReference;
+use machine_cluster::survey::{Survey, SurveyedMachine};
 use machine_config::Architecture;
 
-use crate::architecture::query_unconfigured;
-use crate::client::ApiConnection;
+use crate::client::architecture::query_unconfigured;
+use crate::client::connection::ApiConnection;
 use crate::cluster_file::ClusterFile;
-use crate::commands::upgrade::file::ReleaseFile;
 use crate::failure::Failure;
-use machine_cluster::survey::{Survey, SurveyedMachine};
+use crate::releases::release_file::ReleaseFile;
 
 pub(super) fn release_files(file: &ClusterFile) -> &[ReleaseFileReference] {
     let release = file.definition.release.as_ref();

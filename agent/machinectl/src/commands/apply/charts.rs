@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use machine_cluster::chart_record::ChartRecord;
 use machine_cluster::file::{ChartState, FieldChange};
+use machine_cluster::plan::{self, Goal, Plan};
+use machine_cluster::survey::Survey;
 
-use super::{ManagedCluster, survey, takeover};
+use super::{ManagedCluster, survey};
 use crate::args::ClusterPlanArgs;
 use crate::charts::record::Chart;
 use crate::charts::{Regenerate, changes, expiry_warning, rename_warning};
 use crate::cluster_file::ClusterFile;
 use crate::failure::Failure;
-use machine_cluster::chart_record::ChartRecord;
-use machine_cluster::plan;
-use machine_cluster::plan::{Goal, Plan};
-use machine_cluster::survey::Survey;
+use crate::takeover;
 
 /// Limits the surveys for one plan. Another survey is needed each time a newer record is found.
 const MAX_SURVEYS: usize = 5;
@@ -164,7 +164,10 @@ impl ManagedCluster {
                 continue;
             }
             let mut plan = plan::plan(goal, &survey);
-            Box::pin(takeover::block_second_cluster(&self.file, &mut plan)).await;
+            Box::pin(takeover::survey::block_second_cluster(
+                &self.file, &mut plan,
+            ))
+            .await;
             if survey.takeover.is_some() {
                 // The findings of a takeover quote config values, which may come from encrypted files.
                 let texts = plan

@@ -1,8 +1,9 @@
 //! Compares one machine's config with the cluster file, by a dry run on the machine.
 
 use jiff::Timestamp;
-use machine_cluster::file;
-use machine_cluster::file::{FieldChange, MachineEntry, MachineState, RenderedConfig};
+use machine_cluster::file::{self, FieldChange, MachineEntry, MachineState, RenderedConfig};
+use machine_cluster::survey::{ConfigDifference, ConfigState};
+use machine_config::stored::{drops_revocation, parse_redacted_config, stored_endpoint};
 use machine_pki::Secret;
 use machined_proto::v1::{
     ApplyConfigRequest, ApplyMode, Disk, Generation, GetHostDisksRequest, ListGenerationsRequest,
@@ -10,11 +11,9 @@ use machined_proto::v1::{
 
 use super::{ManagedCluster, USER_SUFFIX, erased_disks, restarts, revision};
 use crate::charts::record::config_request;
-use crate::client::ApiConnection;
+use crate::client::connection::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::files;
-use machine_cluster::survey::{ConfigDifference, ConfigState};
-use machine_config::stored::{drops_revocation, parse_redacted_config, stored_endpoint};
 
 impl ManagedCluster {
     /// Returns a machine's config, with `held_version` instead of the file's Kubernetes version if

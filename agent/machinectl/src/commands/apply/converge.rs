@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use machine_cluster::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
+use machine_cluster::survey::Survey;
 use serde_json::Value;
 
 use super::execute::Executor;
 use super::pacing::Pacing;
 use super::{ManagedCluster, report};
-use crate::args::{ApplyClusterArgs, GlobalArgs, OutputFormat};
+use crate::args::ApplyClusterArgs;
+use crate::client::session::GlobalArgs;
 use crate::failure::{Failure, FailureKind};
+use crate::output::{self, OutputFormat};
 use crate::wait::{self, ProgressPrinter};
-use crate::{command, files, output};
-use machine_cluster::plan::{Action, BlockerKind, Goal, Phase, Plan, Step};
-use machine_cluster::survey::Survey;
+use crate::{command, files};
 
 /// The pause between two surveys while machines are unreachable.
 const SURVEY_RETRY_DELAY: Duration = Duration::from_secs(2);

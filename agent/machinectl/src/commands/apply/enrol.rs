@@ -4,22 +4,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use machine_cluster::file::MachineEntry;
+use machine_cluster::plan::{Blocker, Phase, Step};
+use machine_cluster::survey::Found;
 use machine_pki::code::EnrolmentCode;
 
 use super::architectures;
 use super::execute::Executor;
 use super::installer::{installed_disks, list_disks};
-use crate::args::{InstallArgs, OutputArgs};
+use crate::args::InstallArgs;
+use crate::client::enrol::{self, read_enrolment_code};
+use crate::client::fleet;
+use crate::client::target::Target;
 use crate::cluster_file::target_of;
-use crate::commands::apply_config::read_enrolment_code;
-use crate::commands::bootstrap::query_bootstrap_state;
-use crate::commands::install;
 use crate::failure::{Failure, FailureKind};
-use crate::target::Target;
+use crate::operations::bootstrap::query_bootstrap_state;
+use crate::operations::consoles;
+use crate::operations::install::install_machine;
+use crate::output::OutputArgs;
 use crate::wait::ProgressPrinter;
-use crate::{enrol, fleet};
-use machine_cluster::plan::{Blocker, Phase, Step};
-use machine_cluster::survey::Found;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,7 +69,7 @@ impl Executor<'_> {
 
     fn read_code(&self, name: &str) -> Result<EnrolmentCode, Failure> {
         if let Some(folder) = &self.args.consoles {
-            return Ok(install::consoles::read_address_and_enrolment_code(folder, name)?.1);
+            return Ok(consoles::read_address_and_enrolment_code(folder, name)?.1);
         }
         crate::tell!("{name} has no enrolment bundle");
         read_enrolment_code("-")
@@ -94,7 +96,7 @@ impl Executor<'_> {
 
     /// Whether the machine serves its machine API within [`API_SWITCH_TIMEOUT`].
     async fn becomes_configured(&self, target: &Target) -> bool {
-        let connect = async || self.cluster.connect_configured(target).await.ok();
+        let connect = async || self.cluster.session.connect_configured(target).await.ok();
         ProgressPrinter::new(target.label())
             .poll_until_some(
                 "the machine API",
@@ -138,15 +140,9 @@ impl Executor<'_> {
                 return Err(Failure::refused(blocker.message).with_next_step(blocker.next));
             }
             let args = install_args(self.args.timeout);
-            Box::pin(install::install_machine(
-                None,
-                &link,
-                Some(&document),
-                None,
-                &args,
-            ))
-            .await
-            .map(drop)
+            Box::pin(install_machine(None, &link, Some(&document), None, &args))
+                .await
+                .map(drop)
         } else {
             let stream = document.stream.expose().as_bytes();
             enrol::enrol_with_certificate(&link, stream, false)
@@ -167,7 +163,7 @@ impl Executor<'_> {
     /// bootstrap, no machine can become healthy.
     async fn wait_until_configured(&self, target: &Target) -> Result<(), Failure> {
         let query = async || {
-            let link = self.cluster.connect_configured(target).await.ok()?;
+            let link = self.cluster.session.connect_configured(target).await.ok()?;
             query_bootstrap_state(&link).await.map(drop)
         };
         let mut progress = ProgressPrinter::new(target.label());

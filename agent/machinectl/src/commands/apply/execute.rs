@@ -3,24 +3,26 @@
 use std::time::{Duration, Instant};
 
 use machine_cluster::file::MachineEntry;
+use machine_cluster::plan::{Action, Phase, Plan, RolloutTarget, Step};
+use machine_cluster::survey::{Survey, SurveyedMachine};
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRequest};
 
 use super::pacing::{ConfigChange, Pacing};
 use super::{ManagedCluster, architectures, compare, report};
-use crate::args::{
-    ApplyClusterArgs, ExtensionFileArgs, RolloutOptionArgs, RolloutWaitArgs, StartRolloutArgs,
-};
-use crate::client::ApiConnection;
+use crate::args::{ApplyClusterArgs, ExtensionFileArgs, StartRolloutArgs};
+use crate::client::connection::ApiConnection;
+use crate::client::session::Session;
+use crate::client::target::Target;
 use crate::cluster_file::target_of;
-use crate::commands::{power, reset, rollout};
 use crate::failure::Failure;
-use crate::session::Session;
-use crate::target::Target;
+use crate::operations::reboot::reboot_and_wait;
+use crate::operations::reset::{check_default_reset, reset_with_default_timeout};
+use crate::operations::rollout::start_and_follow;
+use crate::options::rollout::{RolloutOptionArgs, RolloutWaitArgs};
+use crate::takeover::steps::TakeoverSteps;
 use crate::wait::{self, PollOutcome, ProgressPrinter, Tolerance, WaitGoal, WaitOutcome};
-use machine_cluster::plan::{Action, Phase, Plan, RolloutTarget, Step};
-use machine_cluster::survey::{Survey, SurveyedMachine};
 
 /// How long a refused removal is retried. After a machine fails, etcd elects a leader within
 /// seconds, and Kubernetes marks the Node as not Ready after about a minute.
@@ -85,10 +87,17 @@ impl Executor<'_> {
         let drain = self.cluster.file.rollout.drain_args();
         match step.action {
             Action::RemoveEtcdMember => self.remove_etcd_member(name).await,
-            Action::SaveSnapshot => self.save_snapshot(name).await,
-            Action::VerifyTakeover => Box::pin(self.verify_takeover(name)).await,
+            Action::SaveSnapshot => {
+                self.takeover_steps()?
+                    .save_snapshot(name, self.args.snapshot_dir.as_deref())
+                    .await
+            }
+            Action::VerifyTakeover => {
+                Box::pin(self.takeover_steps()?.verify(name, self.args.timeout)).await
+            }
             Action::DeleteNode if self.survey.takeover.is_some() => {
-                let attempt = async || Box::pin(self.delete_node_directly(name)).await;
+                let steps = self.takeover_steps()?;
+                let attempt = async || Box::pin(steps.delete_node_directly(name)).await;
                 Box::pin(retry(name, "node", attempt)).await
             }
             Action::DeleteNode => self.delete_node(name).await,
@@ -117,7 +126,7 @@ impl Executor<'_> {
             }
             Action::Bootstrap => {
                 let target = target?;
-                let link = self.cluster.connect_configured(&target).await?;
+                let link = self.cluster.session.connect_configured(&target).await?;
                 let mut client = link.machine_client();
                 link.await_response("bootstrap", client.bootstrap(BootstrapRequest {}))
                     .await?;
@@ -126,7 +135,7 @@ impl Executor<'_> {
             Action::Reboot => {
                 let target = &target?;
                 Box::pin(self.wait_for_pause_and_gates(name, "reboot")).await?;
-                Box::pin(power::reboot_and_wait(session, target, drain)).await
+                Box::pin(reboot_and_wait(session, target, drain)).await
             }
             Action::Reset => {
                 let target = &target?;
@@ -142,17 +151,31 @@ impl Executor<'_> {
                     .await;
                 }
                 Box::pin(self.wait_for_pause_and_gates(name, "reset")).await?;
-                let preflight = async || reset::check_default_reset(session, target, drain).await;
+                let preflight = async || check_default_reset(session, target, drain).await;
                 let request = Box::pin(retry(name, "reset", preflight)).await?;
-                Box::pin(reset::reset_with_default_timeout(
-                    session, target, &request, drain,
-                ))
-                .await
+                Box::pin(reset_with_default_timeout(session, target, &request, drain)).await
             }
             Action::Enrol | Action::StartRollout | Action::FollowRollout => Err(Failure::failed(
                 format!("the plan has a misplaced step for {name}; please report this as a bug"),
             )),
         }
+    }
+
+    fn takeover_steps(&self) -> Result<TakeoverSteps<'_>, Failure> {
+        let takeover = self.survey.takeover.as_deref().ok_or_else(|| {
+            Failure::failed(
+                "the plan has a takeover step without a takeover; please report this as a bug",
+            )
+        })?;
+        let is_member = |machine: &SurveyedMachine| self.survey.member(&machine.name).is_some();
+        Ok(TakeoverSteps {
+            file: &self.cluster.file,
+            takeover,
+            session: &self.cluster.session,
+            etcd_machines: self
+                .cluster
+                .configured_targets(&self.survey.machines, is_member),
+        })
     }
 
     pub(super) fn find(&self, name: &str) -> Result<(&MachineEntry, &SurveyedMachine), Failure> {
@@ -193,7 +216,7 @@ impl Executor<'_> {
         })?;
         let request = compare::apply_request(&stream, Some(compared.newest_generation));
         let target = self.target(entry)?;
-        let link = self.cluster.connect_configured(&target).await?;
+        let link = self.cluster.session.connect_configured(&target).await?;
         let mut client = link.machine_client();
         let response = link
             .await_response("apply-config", client.apply_config(request))
@@ -337,7 +360,7 @@ impl Executor<'_> {
             let target = targets.next().ok_or_else(|| {
                 Failure::unreachable(format!("no machine can remove the {subject} {name}"))
             })?;
-            request(&self.cluster.connect_configured(target).await?).await
+            request(&self.cluster.session.connect_configured(target).await?).await
         };
         Box::pin(retry(name, subject, attempt)).await
     }
@@ -352,7 +375,7 @@ impl Executor<'_> {
         let own = &self.cluster.session;
         let session = Session::from_context(own.context.clone(), own.limits);
         let timeout = self.args.rollout_timeout;
-        let ended = Box::pin(rollout::start_and_follow(
+        let ended = Box::pin(start_and_follow(
             session,
             start.as_ref(),
             &releases,

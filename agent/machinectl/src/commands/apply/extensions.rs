@@ -1,16 +1,15 @@
 //! Compares a machine's extensions with the files that the cluster file provides.
 
 use machine_cluster::file::MachineEntry;
+use machine_cluster::survey::MachineExtensions;
 
 use super::{ManagedCluster, architectures};
-use crate::architecture;
-use crate::client::ApiConnection;
+use crate::client::architecture;
+use crate::client::connection::ApiConnection;
 use crate::cluster_file::ClusterFile;
-use crate::commands::extension::delivery::{self, Delivery, Needs};
-use crate::commands::extension::file::ExtensionFiles;
-use crate::commands::extension::refusal;
 use crate::failure::Failure;
-use machine_cluster::survey::MachineExtensions;
+use crate::operations::extensions::{self, Delivery, Needs, refusal};
+use crate::releases::extension_file::ExtensionFiles;
 
 /// Opens the files in `extensionFiles` and, if a config names an extension, those beside the releases.
 pub(super) fn open_files(file: &ClusterFile) -> Result<Delivery, Failure> {
@@ -56,7 +55,7 @@ pub(super) async fn observe(
     else {
         return Ok(MachineExtensions::default());
     };
-    let listed = delivery::list(link).await?;
+    let listed = extensions::list(link).await?;
     let Some(status) = &listed.status else {
         return Ok(MachineExtensions::default());
     };

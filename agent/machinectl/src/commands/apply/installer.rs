@@ -3,7 +3,7 @@
 use machine_plan::storage::disks::{DiskContents, DisplaySize};
 use machined_proto::v1::{Disk, InstallRequest};
 
-use crate::client::ApiConnection;
+use crate::client::connection::ApiConnection;
 use crate::failure::Failure;
 
 /// Lists the machine's disks. Returns `None` if the machine does not run from an installer image.

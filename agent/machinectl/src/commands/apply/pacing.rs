@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use machine_cluster::file::{FieldChange, MachineEntry};
+use machine_cluster::plan::Action;
+use machine_cluster::survey::ConfigDifference;
 use machine_config::Role;
 use machined_proto::v1::{CheckGatesRequest, CheckGatesResponse};
 use tokio::time::Instant;
 
 use super::execute::Executor;
+use crate::client::target::Target;
 use crate::command;
 use crate::failure::{Failure, FailureKind};
-use crate::target::Target;
 use crate::time::format_duration;
 use crate::wait::{PollOutcome, ProgressPrinter};
-use machine_cluster::plan::Action;
-use machine_cluster::survey::ConfigDifference;
 
 const GATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -156,7 +156,7 @@ impl Executor<'_> {
     async fn query_gates(&self, target: &Target) -> Result<CheckGatesResponse, Failure> {
         let gates = &self.cluster.file.rollout.options.wait_for;
         let gates = gates.iter().map(ToString::to_string).collect();
-        let link = self.cluster.connect_configured(target).await?;
+        let link = self.cluster.session.connect_configured(target).await?;
         let mut client = link.gate_client();
         let call = client.check_gates(CheckGatesRequest { gates });
         link.await_response("check the gates", call).await

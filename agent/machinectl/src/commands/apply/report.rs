@@ -3,6 +3,8 @@
 use std::fmt::Write;
 
 use machine_cluster::file::FieldChange;
+use machine_cluster::plan::{Action, Phase, Plan, RolloutTarget, Step};
+use machine_cluster::survey::{Found, Survey, SurveyedMachine};
 use serde_json::{Value, json};
 use similar::TextDiff;
 
@@ -10,8 +12,6 @@ use super::ManagedCluster;
 use crate::failure::Failure;
 use crate::name;
 use crate::output::pluralize;
-use machine_cluster::plan::{Action, Phase, Plan, RolloutTarget, Step};
-use machine_cluster::survey::{Found, Survey, SurveyedMachine};
 
 /// The most machine names that one message lists.
 const MAX_LISTED_NAMES: usize = 10;

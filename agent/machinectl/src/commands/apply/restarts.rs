@@ -8,7 +8,7 @@ use machine_plan::extensions::EXTENSIONS_UNIT;
 use machine_plan::facts::HostFacts;
 use machine_plan::reconcile::desired::DesiredState;
 
-use crate::commands::render::PLACEHOLDER_IP;
+use crate::cluster_file::documents::PLACEHOLDER_IP;
 
 /// The host units that take new settings without a restart.
 const RELOADED_UNITS: [&str; 2] = ["systemd-networkd.service", EXTENSIONS_UNIT];

@@ -4,7 +4,7 @@ use machine_config::{ClusterSecrets, RotationScope, SigningKeyKind};
 use machine_plan::pki::key_rotation::RotationPass;
 use machined_proto::v1::{GetKeyRotationRequest, KeyRotationStatus};
 
-use crate::client::ApiConnection;
+use crate::client::connection::ApiConnection;
 use crate::failure::Failure;
 
 /// Returns a scope in which the machine has replaced the keys of `secrets`.

@@ -2,29 +2,29 @@
 //! changes nothing, and sends secrets only to machines that already have a config.
 
 use futures_util::StreamExt;
+use machine_cluster::chart_record::ChartRecord;
 use machine_cluster::file::{MachineEntry, MachineState, field_changes, stored_kubernetes_version};
+use machine_cluster::survey::{
+    ConfigState, ConfiguredMachine, ErasedDisk, EtcdMember, Found, KubernetesNode, Survey,
+    SurveyedMachine,
+};
 use machine_config::KubernetesVersion;
 use machine_config::syntax::machine_config_as_json;
 use machine_plan::formats::api_states::RolloutPhase;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 use machined_proto::v1::{
-    Disk, EtcdMembersRequest, GetMinorsRequest, GetMinorsResponse, GetRolloutRequest,
+    self, Disk, EtcdMembersRequest, GetMinorsRequest, GetMinorsResponse, GetRolloutRequest,
     ListNodesRequest, ResetRequest, ResetScope, StatusRequest,
 };
 
-use super::erased_disks;
-use super::{ManagedCluster, compare, extensions, installer, retired_keys, revision, takeover};
-use crate::architecture;
-use crate::client::{self, ApiConnection};
-use crate::commands::bootstrap::query_bootstrap_state;
+use super::{ManagedCluster, compare, erased_disks, extensions, installer, retired_keys, revision};
+use crate::client::architecture;
+use crate::client::connection::{self, ApiConnection};
+use crate::client::target::Target;
 use crate::failure::{Failure, FailureKind};
-use crate::target::Target;
+use crate::operations::bootstrap::query_bootstrap_state;
+use crate::takeover;
 use crate::wait::{self, ProgressPrinter};
-use machine_cluster::chart_record::ChartRecord;
-use machine_cluster::survey::ErasedDisk;
-use machine_cluster::survey::{ConfigState, ConfiguredMachine, Found, Survey, SurveyedMachine};
-use machine_cluster::survey::{EtcdMember, KubernetesNode};
-use machined_proto::v1;
 
 /// How many machines are surveyed at once. An unreachable machine occupies a slot until it times out.
 const CONCURRENT_MACHINES: usize = 64;
@@ -99,7 +99,18 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
         takeover: None,
         core_dns_losses: Ok(Vec::new()),
     };
-    Box::pin(takeover::extend_survey(cluster, &mut survey)).await;
+    Box::pin(takeover::survey::extend_survey(
+        &cluster.file,
+        cluster.takeover.as_deref(),
+        &cluster.session,
+        |entry| {
+            cluster
+                .target(entry)
+                .filter(|_| cluster.is_selected(&entry.name))
+        },
+        &mut survey,
+    ))
+    .await;
 
     // A machine that is gone is contacted only to make sure that it does not respond.
     let is_listed = |entry: &&MachineEntry| {
@@ -150,7 +161,7 @@ async fn query_any<T>(
 ) -> Result<T, String> {
     let mut reason = "no machine that could report this has a config and responds".to_owned();
     for target in cluster.configured_targets(machines, is_candidate) {
-        let attempt = async { query(&cluster.connect_configured(&target).await?).await };
+        let attempt = async { query(&cluster.session.connect_configured(&target).await?).await };
         match Box::pin(attempt).await {
             Ok(response) => return Ok(response),
             Err(failure) => reason = failure.message,
@@ -301,7 +312,7 @@ async fn identify(
         return (Found::Unreachable { reason }, None);
     }
     // The name is unverified. Enrolment still requires the machine to prove that it knows the code.
-    let link = client::connect_unverified(target, cluster.session.limits).await;
+    let link = connection::connect_unverified(target, cluster.session.limits).await;
     match link.ok().and_then(|link| link.peer) {
         Some(peer) if peer.common_name == CODE_CERTIFICATE_NAME => (Found::AwaitingWithCode, None),
         _ => (Found::Untrusted { reason }, None),

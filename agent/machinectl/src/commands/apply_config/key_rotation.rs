@@ -3,11 +3,11 @@
 
 use machined_proto::v1::{ApplyConfigRequest, ApplyMode};
 
-use crate::documents::ConfigDocument;
+use crate::client::fleet;
+use crate::client::session::Session;
+use crate::client::target::Target;
+use crate::cluster_file::documents::ConfigDocument;
 use crate::failure::Failure;
-use crate::fleet;
-use crate::session::Session;
-use crate::target::Target;
 
 /// During a rotation of the Secret encryption key, checks with a dry run that every control plane
 /// accepts its config. All must be able to read what one encrypts with the new key. A machine that

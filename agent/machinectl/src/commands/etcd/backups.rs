@@ -6,15 +6,15 @@ use std::time::Instant;
 use machined_proto::v1::{EtcdBackupInfo, EtcdBackupRequest, EtcdBackupsRequest};
 use serde_json::json;
 
-use super::receive_snapshot;
-use crate::args::{BackupsArgs, BackupsCommand, GlobalArgs, OutputArgs};
-use crate::client::ApiConnection;
+use crate::args::{BackupsArgs, BackupsCommand};
+use crate::client::connection::ApiConnection;
+use crate::client::fleet;
+use crate::client::session::{GlobalArgs, Session};
+use crate::client::target::Target;
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
-use crate::fleet;
-use crate::output::{self, format_table};
-use crate::session::Session;
-use crate::target::Target;
+use crate::operations::etcd_snapshot::receive_snapshot;
+use crate::output::{self, OutputArgs, format_table};
 use crate::time;
 
 const VERB: &str = "etcd backups";
@@ -77,7 +77,7 @@ async fn list(session: &Session, output: OutputArgs) -> Result<(), Failure> {
                 (*node).to_owned(),
                 time::format_timestamp(backup.taken_ms),
                 backup.revision.to_string(),
-                format!("{} MiB", backup.bytes.div_ceil(super::MIB)),
+                format!("{} MiB", backup.bytes.div_ceil(output::MIB)),
                 time::format_timestamp(backup.proven_ms),
                 format_upload_time(backup.sent_ms),
             ]

@@ -4,16 +4,17 @@ use machined_proto::v1::{
     EtcdAlarmsRequest, EtcdDefragmentRequest, EtcdMemberStatus, EtcdStatusRequest,
     EtcdStatusResponse,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{call_any_member, member_name, member_to_json};
-use crate::args::{AlarmsAction, AlarmsArgs, GlobalArgs, OutputArgs, OutputFormat};
+use super::{call_any_member, member_name};
+use crate::args::{AlarmsAction, AlarmsArgs};
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::files;
-use crate::output::{self, format_all_healthy, format_table, yes_or_no};
-use crate::session::Session;
-
-const MIB: u64 = 1 << 20;
+use crate::output::{
+    self, OutputArgs, OutputFormat, format_all_healthy, format_mebibytes, format_table, yes_or_no,
+};
+use crate::reports::etcd::status_to_json;
 
 async fn fetch_status(
     session: &Session,
@@ -73,33 +74,6 @@ fn row(status: &EtcdMemberStatus) -> Vec<String> {
         status.alarms.join(","),
         problems.join("; "),
     ]
-}
-
-/// Formats a byte count in MiB with one decimal place, such as `1.5 MiB`.
-pub(crate) fn format_mebibytes(bytes: u64) -> String {
-    format!("{}.{} MiB", bytes / MIB, bytes % MIB * 10 / MIB)
-}
-
-pub(in crate::commands) fn status_to_json(response: &EtcdStatusResponse) -> Value {
-    let members = response.members.iter().map(|status| {
-        let member = status.member.clone().unwrap_or_default();
-        let mut value = member_to_json(&member);
-        let more = json!({
-            "version": status.version,
-            "dbBytes": status.db_bytes,
-            "dbBytesInUse": status.db_bytes_in_use,
-            "quotaBytes": status.quota_bytes,
-            "raftTerm": status.raft_term,
-            "raftIndex": status.raft_index,
-            "alarms": status.alarms,
-            "errors": status.errors,
-        });
-        if let (Some(value), Value::Object(more)) = (value.as_object_mut(), more) {
-            value.extend(more);
-        }
-        value
-    });
-    json!({ "members": members.collect::<Vec<_>>(), "unread": response.unread })
 }
 
 pub(super) async fn check_and_print_health(

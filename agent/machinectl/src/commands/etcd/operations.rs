@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 use machine_plan::etcd::backup::is_backup_name;
+use machine_plan::etcd::snapshot::{
+    EncryptedValue, SnapshotChecksumVerifier, sample_encrypted_values,
+};
 use machined_proto::v1::etcd_recover_request::Part;
 use machined_proto::v1::{
     EncryptedSecret, EtcdJoinRequest, EtcdLeaveRequest, EtcdRecoverRequest, EtcdRecoverResponse,
@@ -17,17 +20,12 @@ use machined_proto::v1::{
 
 use super::backups;
 use super::ca_scanner::SnapshotCaScanner;
-use crate::args::{GlobalArgs, RecoverArgs};
-use crate::client::ApiConnection;
-use crate::command;
-use crate::encrypted as age;
+use crate::args::RecoverArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
-use crate::files;
-use crate::session::Session;
-use crate::time;
-use machine_plan::etcd::snapshot::{
-    EncryptedValue, SnapshotChecksumVerifier, sample_encrypted_values,
-};
+use crate::secrets_file::encrypted as age;
+use crate::{command, files, time};
 
 /// The size in bytes of each snapshot chunk that is read or uploaded.
 const CHUNK_SIZE: usize = 256 << 10;

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use machine_config::Architecture::{self, Arm64, X86_64};
+use machined_proto::v1::ExtensionStatus;
 
-use super::delivery::Needs;
 use super::*;
-use crate::commands::upgrade::file::ReleaseFile;
-use crate::commands::upgrade::file::tests::write_release_file_for;
+use crate::operations::extensions::Needs;
+use crate::releases::release_file::ReleaseFile;
+use crate::releases::release_file::tests::write_release_file_for;
 
 const OLD: &str = "0000000000000001";
 const NEW: &str = "0000000000000002";

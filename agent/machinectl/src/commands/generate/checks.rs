@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use machine_config::generate::NodeConfigAndSecrets;
-use machine_config::{ClusterSecrets, ConfigBundle, ConfigValidationErrors, Endpoint, Role};
+use machine_config::{ClusterSecrets, ConfigBundle, Endpoint, Role};
 
 use crate::args::GenConfigArgs;
 use crate::cluster_file::addresses::{self, MachineAddresses};
+use crate::cluster_file::config_dir::read_valid_configs_in_dir;
 use crate::failure::Failure;
-use crate::files;
 
 /// Prints the warnings for the generated configs. A warning that applies to several configs is
 /// printed once.
@@ -66,23 +66,6 @@ fn to_addresses(machines: &[(String, Role, IpAddr)]) -> Vec<MachineAddresses> {
     each.collect()
 }
 
-/// Fails if two configs have the same name or address, for example because one patch set it for
-/// both.
-fn ensure_no_clash(bundle: &ConfigBundle, other: &ConfigBundle) -> Result<(), Failure> {
-    let clash = machine_config::duplicate_hostname_and_ips(&bundle.config, &other.config);
-    match clash.first() {
-        Some(what) => Err(Failure::usage(format!(
-            "the generated configs would assign {what} to both machine {} and machine {}",
-            bundle.config.hostname(),
-            other.config.hostname()
-        ))
-        .with_next_step(
-            "give each machine a unique name and address; --patch NAME=FILE patches a single machine",
-        )),
-        None => Ok(()),
-    }
-}
-
 pub(super) fn virtual_ip_conflict_error(name: &str) -> Failure {
     Failure::usage(format!("machine {name} has the same address as the virtual IP"))
         .with_next_step("choose an unused address for the virtual IP: it moves between the control planes on failover")
@@ -130,23 +113,6 @@ pub(super) fn check_subnets(
     }
 }
 
-/// Reads the valid machine configs in a directory, sorted by file name.
-pub(in crate::commands) fn read_valid_configs_in_dir(
-    folder: &Path,
-) -> impl Iterator<Item = (PathBuf, ConfigBundle)> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut entries: Vec<_> = entries.map(|entry| entry.path()).collect();
-    entries.sort();
-    entries.into_iter().filter_map(|path| {
-        // Skip anything but regular files: opening a FIFO would block until it has a writer.
-        if path.extension().is_none_or(|kind| kind != "yaml") || !path.is_file() {
-            return None;
-        }
-        let text = files::read_up_to_config_limit(&path).unwrap_or_default();
-        Some((path, machine_config::parse_and_validate(&text).ok()?))
-    })
-}
-
 /// Finds an existing config of this cluster in `folder` to use as the template for new machines.
 /// Prefers a control plane's config.
 pub(super) fn find_template_config(
@@ -173,69 +139,4 @@ pub(super) fn existing_control_plane_addresses(
         .flat_map(|(_, bundle)| bundle.config.control_plane_addresses().to_vec())
         .collect();
     all.iter().map(ToString::to_string).collect()
-}
-
-/// Checks that the new configs belong to the same cluster as the configs in `folder` and agree with
-/// them on cluster-wide settings.
-///
-/// `force` allows different settings, because it replaces all the configs. It never allows
-/// replacing another cluster's configs, which may be the only copy of that cluster's keys.
-pub(in crate::commands) fn check_same_cluster_and_settings(
-    folder: &Path,
-    new: &[NodeConfigAndSecrets],
-    force: bool,
-) -> Result<(), Failure> {
-    let parse_failure = |problems: ConfigValidationErrors| {
-        Failure::failed(format!("cannot parse a generated config: {problems}"))
-    };
-    let Some(first) = new.first() else {
-        return Ok(());
-    };
-    let read = |node: &NodeConfigAndSecrets| {
-        machine_config::parse_and_validate(node.config.as_bytes()).map_err(parse_failure)
-    };
-    let all = new.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    for (index, bundle) in all.iter().enumerate() {
-        for other in all.iter().skip(index + 1) {
-            ensure_no_clash(bundle, other)?;
-        }
-    }
-    let first = read(first)?;
-    for (path, old) in read_valid_configs_in_dir(folder) {
-        // A machine cannot clash with its own previous config, which is being replaced.
-        let names = |bundle: &&ConfigBundle| bundle.config.hostname() != old.config.hostname();
-        for bundle in all.iter().filter(names) {
-            for what in machine_config::duplicate_hostname_and_ips(&bundle.config, &old.config) {
-                crate::tell!(
-                    "warning: {what} is used by both machine {} and the existing config {}; if the machine in that file no longer exists, delete the file",
-                    bundle.config.hostname(),
-                    path.display()
-                );
-            }
-        }
-        if old.config.cluster_id() != first.config.cluster_id() {
-            let message = format!(
-                "{} belongs to another cluster and contains its keys; the secrets in use do not match that cluster",
-                path.display()
-            );
-            return Err(Failure::usage(message).with_next_step(
-                "choose another directory with -o; to add machines to that cluster, pass its secrets with --secrets",
-            ));
-        }
-        let differences = machine_config::mismatched_cluster_settings(&old.config, &first.config);
-        if !differences.is_empty() && !force {
-            let lines = differences.iter().map(|(field, old, new)| {
-                format!("  {field}: {old} in the existing config, {new} in the new config")
-            });
-            let lines: Vec<_> = lines.collect();
-            let message = format!(
-                "the existing config {} of this cluster has different cluster-wide settings:\n{}",
-                path.display(),
-                lines.join("\n")
-            );
-            return Err(Failure::usage(message)
-                .with_next_step("pass the same options that generated the existing config; all machines of a cluster must agree on these settings"));
-        }
-    }
-    Ok(())
 }

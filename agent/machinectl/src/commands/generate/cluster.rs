@@ -6,14 +6,15 @@ use std::time::SystemTime;
 use machine_cluster::file::{ClusterOutline, OutlineMachine};
 use machine_config::{ConfigBundle, KubernetesVersion, MachineConfig, Role, generate};
 
-use super::generate_error_to_failure;
-use crate::args::{GenClusterArgs, GlobalArgs};
+use crate::args::GenClusterArgs;
+use crate::client::session::{self, GlobalArgs};
+use crate::client::target::Target;
 use crate::cluster_file::ClusterFile;
-use crate::documents::{self, ConfigDocument};
+use crate::cluster_file::documents::{self, ConfigDocument};
+use crate::command;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::target::Target;
-use crate::{command, session};
+use crate::secrets_file::generate::generate_error_to_failure;
 
 pub(super) fn run(common: &GlobalArgs, args: &GenClusterArgs) -> Result<(), Failure> {
     let existing = args

@@ -14,15 +14,17 @@ use machine_config::{
 };
 use machine_pki::Secret;
 
+use super::checks;
 use super::context::{self, UnsavedContexts};
 use super::patches::read_patches;
-use super::{checks, generate_error_to_failure, load_or_generate_secrets};
 use crate::args::GenConfigArgs;
+use crate::client::target::{ContextNode, Target};
+use crate::cluster_file::config_dir::check_same_cluster_and_settings;
 use crate::command;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::secrets_file::SecretsWrite;
-use crate::target::{ContextNode, Target};
+use crate::secrets_file::generate::{generate_error_to_failure, load_or_generate_secrets};
 
 /// The machines named on the `gen config` command line.
 #[derive(Default)]
@@ -225,7 +227,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     let documents = make::generate_node_documents(&description, &secrets, SystemTime::now())
         .map_err(generate_error_to_failure)?;
     checks::check_subnets(&addresses, &documents, text.is_some() && !args.force)?;
-    checks::check_same_cluster_and_settings(&folder, &documents, args.force)?;
+    check_same_cluster_and_settings(&folder, &documents, args.force)?;
     checks::print_config_warnings(args, etcd_member_count_warning(members), &documents);
     // Check every path before writing: a half-written directory is harder to repair than an
     // untouched one.

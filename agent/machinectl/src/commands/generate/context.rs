@@ -5,10 +5,11 @@ use std::path::Path;
 use machine_config::ClusterSecrets;
 
 use crate::args::GenConfigArgs;
-use crate::context::{Context, Contexts};
+use crate::client::context::{Context, Contexts};
+use crate::client::target::ContextNode;
+use crate::client::{identity, session};
+use crate::command;
 use crate::failure::Failure;
-use crate::target::ContextNode;
-use crate::{command, identity, session};
 
 /// The contexts file with the generated cluster's context added, before it is saved.
 pub(super) struct UnsavedContexts {

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use crate::args::{ClientRole, GenPrometheusArgs, GlobalArgs};
-use crate::documents;
+use crate::args::GenPrometheusArgs;
+use crate::client::identity::{self, ClientCertSpec, ClientRole};
+use crate::client::session::{self, GlobalArgs};
+use crate::client::target::ContextNode;
+use crate::cluster_file::documents;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::identity::{self, ClientCertSpec};
-use crate::session;
-use crate::target::ContextNode;
 
 /// The Prometheus alerting rules.
 const ALERTS: &str = include_str!("../../../dist/alerts.yml");
@@ -25,7 +25,7 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
             .nodes
             .clone()
     } else {
-        crate::commands::context::parse_nodes(&common.node)?
+        crate::client::target::parse_nodes(&common.node)?
     };
     if nodes.is_empty() {
         return Err(Failure::usage(

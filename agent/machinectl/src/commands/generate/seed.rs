@@ -8,11 +8,13 @@ use std::path::{Path, PathBuf};
 use machine_config::{ClusterSecrets, NetworkSettings, SeedNetwork, network_config_v1};
 use zeroize::Zeroizing;
 
-use crate::args::{ClusterFileArgs, GenSeedArgs, OutputFormat};
+use crate::args::GenSeedArgs;
+use crate::client::identity;
+use crate::cluster_file::source::ClusterFileArgs;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
+use crate::output::{self, OutputFormat};
 use crate::secrets_file::SecretsFile;
-use crate::{identity, output};
 
 /// The volume label by which a machine recognizes a NoCloud seed.
 const SEED_LABEL: &str = "CIDATA";

@@ -6,7 +6,7 @@ use std::path::Path;
 use machine_config::Role;
 use machine_pki::Secret;
 
-use super::checks;
+use crate::cluster_file::config_dir;
 use crate::files;
 
 /// The facts that an import takes from the machine configs already in its output directory.
@@ -25,7 +25,7 @@ pub(super) struct ExistingConfigs {
 impl ExistingConfigs {
     pub(super) fn read_from_output_dir(folder: &Path, hostname: Option<&str>) -> Self {
         let mut existing = Self::default();
-        for (path, bundle) in checks::read_valid_configs_in_dir(folder) {
+        for (path, bundle) in config_dir::read_valid_configs_in_dir(folder) {
             let name = bundle.config.hostname().as_str();
             if hostname == Some(name) {
                 existing.previous_role = Some(bundle.config.role());

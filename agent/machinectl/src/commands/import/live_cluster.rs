@@ -2,17 +2,15 @@
 
 use std::path::Path;
 
+use machine_cluster::kube_objects::{is_machined_node, name_of, text};
+use machine_cluster::urls::https_url;
 use machine_config::ClusterSecrets;
 use machine_import::{InputFile, LiveCluster};
 use machine_pki::TrustBundle;
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::live::EtcdClient;
-use crate::live::KubeClient;
-use machine_cluster::kube_objects::is_machined_node;
-use machine_cluster::kube_objects::{name_of, text};
-use machine_cluster::urls::https_url;
+use crate::takeover::live::{EtcdClient, KubeClient};
 
 const ETCD_CLIENT_PORT: u16 = 2379;
 /// The ConfigMaps in `kube-system` that have a document to import, each with the document's key.

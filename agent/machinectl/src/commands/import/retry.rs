@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum as _;
+use machine_cluster::shell::shell_quote;
 use machine_config::{KubernetesVersion, Role};
 use machine_import::{ImportError, ImportedClusterAndRole};
 
@@ -10,7 +11,6 @@ use super::SourceTool;
 use super::folder::ExistingConfigs;
 use crate::args::ImportKubeadmArgs;
 use crate::command;
-use machine_cluster::shell::shell_quote;
 
 /// The cluster name used when neither the input nor the command line sets one.
 pub(super) const DEFAULT_CLUSTER_NAME: &str = "kubernetes";

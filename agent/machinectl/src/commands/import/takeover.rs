@@ -13,11 +13,11 @@ use super::{
     import_options, live_cluster, parse_imported_config, print_import_findings, read_sources,
 };
 use crate::args::ImportKubeadmArgs;
-use crate::cluster_file::ClusterFile;
+use crate::cluster_file::{ClusterFile, documents};
+use crate::command;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::secrets_file::{SecretsKeyArgs, SecretsWrite};
-use crate::{command, documents};
 
 /// The ID of the imported config. A cluster file derives the real ID from the secrets.
 const PLACEHOLDER_ID: &str = "00000000";

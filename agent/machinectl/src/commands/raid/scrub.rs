@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 use tonic::{Code, Response};
 
 use crate::args::RaidScrubArgs;
-use crate::commands::host::recognize_older_agent;
+use crate::client::fleet;
+use crate::client::session::Session;
+use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::fleet;
 use crate::output::{self, format_table};
-use crate::session::Session;
-use crate::target::Target;
+use crate::reports::host::recognize_older_agent;
 use crate::time::format_timestamp;
 
 pub(super) async fn start(session: &Session, args: &RaidScrubArgs) -> Result<(), Failure> {

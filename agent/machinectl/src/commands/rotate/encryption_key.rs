@@ -10,8 +10,8 @@ use machine_config::{ConfigBundle, EncryptionKeys};
 use machine_pki::Secret;
 
 use crate::args::RotateEncryptionKeyArgs;
-use crate::commands::generate::checks;
-use crate::documents::differs_only_by_secrets_change;
+use crate::cluster_file::config_dir::read_valid_configs_in_dir;
+use crate::cluster_file::documents::differs_only_by_secrets_change;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs, SecretsWrite};
@@ -29,7 +29,7 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
     let file = SecretsFile::read(&secrets_path, &args.keys)?;
     let secrets = &file.secrets;
     let id = cluster_id_from_machine_ca(secrets).unwrap_or_default();
-    let control_planes: Vec<_> = checks::read_valid_configs_in_dir(&args.folder)
+    let control_planes: Vec<_> = read_valid_configs_in_dir(&args.folder)
         .filter(|(_, bundle)| {
             bundle.config.cluster_id() == id && bundle.config.role().is_control_plane()
         })

@@ -12,14 +12,15 @@ mod local_files;
 use machine_config::{RotationScope, SigningKeyKind};
 use machine_plan::pki::key_rotation::RotationPass;
 
-use crate::args::{GlobalArgs, OutputFormat, RotateAdvanceArgs, RotateKeysArgs, RotateStartArgs};
-use crate::commands::rollout::{display, require_done};
+use crate::args::{RotateAdvanceArgs, RotateKeysArgs, RotateStartArgs};
+use crate::client::session::GlobalArgs;
 use crate::failure::Failure;
-use crate::files;
+use crate::operations::rollout::require_done;
+use crate::output::OutputFormat;
+use crate::{files, reports};
 use cluster::{KeyHolder, RotatingCluster, RotationGoals};
 use decisions::{KeySource, SavedKeys};
 use local_files::RotationFiles;
-pub(in crate::commands) use local_files::{check_keys_of_new_machine, next_secrets_path};
 
 /// Runs `rotate start`.
 pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result<(), Failure> {
@@ -67,7 +68,7 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
     }
     if args.dry_run {
         let planned = cluster.preflight(&goals, args, is_new).await?;
-        return files::print_to_stdout(&display::format_dry_run(&planned, &[]));
+        return files::print_to_stdout(&reports::rollout::format_dry_run(&planned, &[]));
     }
     if is_new {
         local.save_new_keys()?;
@@ -219,7 +220,7 @@ pub(super) async fn finish(common: &GlobalArgs, args: &RotateKeysArgs) -> Result
     local.print_fingerprints();
     if args.dry_run {
         local.edited_files()?;
-        return files::print_to_stdout(&display::format_dry_run(&planned, &[]));
+        return files::print_to_stdout(&reports::rollout::format_dry_run(&planned, &[]));
     }
     Box::pin(finish::retire_old_keys(cluster, &holders, &local, args)).await
 }

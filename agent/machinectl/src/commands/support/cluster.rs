@@ -1,23 +1,22 @@
 //! Collects kubectl output for the support archive, if a control plane is reachable.
 
-use machine_config::Role;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use machine_config::Role;
 use machined_proto::v1::KubeconfigRequest;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::commands::health::MachineHealthReport;
+use crate::client::fleet::MachineOutcome;
+use crate::client::session::Session;
+use crate::client::target::Target;
 use crate::failure::Failure;
 use crate::files::describe_io_error;
-use crate::fleet::MachineOutcome;
-use crate::kubeconfig;
-use crate::session::Session;
-use crate::target::Target;
-use crate::time;
+use crate::reports::health::MachineHealthReport;
+use crate::{kubeconfig, time};
 
 /// The lifetime of the temporary kubeconfig, which is the shortest that machines issue.
 const KUBECONFIG_LIFETIME_SECONDS: u32 = 600;

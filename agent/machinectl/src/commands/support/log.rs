@@ -7,9 +7,10 @@ use machine_plan::formats::audit_log::contains_audit_event;
 use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest, PodLogsRequest};
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::client::ApiConnection;
-use crate::commands::{host, logs};
+use crate::client::connection::ApiConnection;
 use crate::failure::Failure;
+use crate::reports::host;
+use crate::reports::logs::format_log_line;
 
 /// The maximum number of lines kept per log.
 pub(super) const MAX_LOG_LINES: u32 = 5000;
@@ -120,7 +121,7 @@ async fn read(
         {
             // Older agents send the audit log if the API server writes it to standard output.
             if !contains_audit_event(&line.message) {
-                tail.push(logs::format_log_line(None, &line, with_unit));
+                tail.push(format_log_line(None, &line, with_unit));
             }
         }
         Ok(())

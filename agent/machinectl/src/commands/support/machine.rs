@@ -1,11 +1,11 @@
 //! Collects one machine's data for the support archive. Each query has a deadline, and a failed
 //! query does not affect the others.
 
-use machine_config::Role;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
+use machine_config::Role;
 use machined_proto::v1::{
     EtcdStatusRequest, EventsRequest, InspectRequest, Intermediate, ListServicesRequest,
     StatusRequest, VersionRequest,
@@ -14,14 +14,20 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::log::{self, LogSelector};
-use crate::args::{ClientRole, HostCommand, OutputFormat};
-use crate::client::ApiConnection;
-use crate::commands::health::{self, MachineHealthReport};
-use crate::commands::{config, etcd, events, host, services, status, version};
+use crate::args::HostCommand;
+use crate::client::connection::ApiConnection;
+use crate::client::identity::ClientRole;
+use crate::client::session::Session;
+use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::output;
-use crate::session::Session;
-use crate::target::Target;
+use crate::operations::configs::{fetch_config, list_generations};
+use crate::output::{self, OutputFormat};
+use crate::reports::health::{self, MachineHealthReport};
+use crate::reports::logs::format_event;
+use crate::reports::machine::{
+    generation_to_json, service_to_json, status_to_json, version_to_json,
+};
+use crate::reports::{etcd, host};
 
 /// How many queries run concurrently against one machine.
 const MAX_CONCURRENT_QUERIES: usize = 4;
@@ -157,12 +163,12 @@ async fn build_queries<'a>(
     all.add(Reader, "status.yaml", async move {
         let mut machine = link.machine_client();
         let response = link.await_response("status", machine.status(StatusRequest {}));
-        to_yaml(status::status_to_json(&response.await?))
+        to_yaml(status_to_json(&response.await?))
     });
     all.add(Reader, "version.yaml", async move {
         let mut machine = link.machine_client();
         let response = link.await_response("version", machine.version(VersionRequest {}));
-        to_yaml(version::version_to_json(&response.await?))
+        to_yaml(version_to_json(&response.await?))
     });
     all.add(Reader, "services.yaml", async move {
         let mut machine = link.machine_client();
@@ -173,7 +179,7 @@ async fn build_queries<'a>(
                 .await?
                 .services
                 .iter()
-                .map(services::service_to_json)
+                .map(service_to_json)
                 .collect(),
         )
     });
@@ -187,8 +193,8 @@ async fn build_queries<'a>(
     }
     all.add(Reader, "metrics.txt", link.http_get("/metrics"));
     all.add(Reader, "config-history.yaml", async move {
-        let stored = config::list_generations(link).await?;
-        to_yaml(stored.iter().map(config::generation_to_json).collect())
+        let stored = list_generations(link).await?;
+        to_yaml(stored.iter().map(generation_to_json).collect())
     });
     if !report
         .as_ref()
@@ -198,7 +204,7 @@ async fn build_queries<'a>(
             let mut machine = link.machine_client();
             let response =
                 link.await_response("etcd status", machine.etcd_status(EtcdStatusRequest {}));
-            to_yaml(etcd::maintenance::status_to_json(&response.await?))
+            to_yaml(etcd::status_to_json(&response.await?))
         });
         all.add(Reader, "metrics-etcd.txt", link.http_get("/metrics/etcd"));
     }
@@ -231,14 +237,14 @@ async fn build_queries<'a>(
         }
     }
     if options.role >= Admin {
-        let stored = config::list_generations(link).await.unwrap_or_default();
+        let stored = list_generations(link).await.unwrap_or_default();
         for generation in stored.iter().rev().take(MAX_CONFIG_GENERATIONS) {
             let number = generation.number;
             all.add(
                 Admin,
                 format!("configs/generation-{number}.yaml"),
                 async move {
-                    let stored = config::fetch_config(link, number).await?;
+                    let stored = fetch_config(link, number).await?;
                     Ok(super::encrypted_fields::hide(stored.document))
                 },
             );
@@ -291,7 +297,7 @@ async fn fetch_events(link: &ApiConnection) -> Result<String, Failure> {
             .await
             .map_err(|status| link.grpc_status_to_failure("events", &status))?
         {
-            text.push_str(&events::format_event(None, &event));
+            text.push_str(&format_event(None, &event));
         }
         Ok(text)
     };

@@ -1,8 +1,8 @@
 //! Builds `summary.txt`, the overview at the top of a support archive.
 
-use crate::commands::health::{HealthFinding, MachineHealthReport};
-use crate::fleet::{self, MachineOutcome};
+use crate::client::fleet::{self, MachineOutcome};
 use crate::output::{format_unwrapped_table, yes_or_no};
+use crate::reports::health::{HealthFinding, MachineHealthReport};
 use crate::wait;
 
 /// The contents of a support archive's `summary.txt`.

@@ -1,9 +1,9 @@
 //! The `rollback` command, which boots each machine into the OS version that it ran before the
 //! current one.
 
-use machine_plan::formats::api_states::OsUpgradeState;
 use std::collections::BTreeMap;
 
+use machine_plan::formats::api_states::OsUpgradeState;
 use machined_proto::v1::{CheckRollbackRequest, CheckRollbackResponse, SystemVersions};
 use tonic::{Code, Response};
 
@@ -11,13 +11,13 @@ use super::{
     SlotSwitch, UpgradeCandidate, drain, is_older, query_candidate, report_results, switch_slot,
     upgrade_order,
 };
-use crate::args::{GlobalArgs, RollbackArgs};
-use crate::client::ApiConnection;
+use crate::args::RollbackArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::fleet::{self, MachineOutcome};
+use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::files;
-use crate::fleet::{self, MachineOutcome};
 use crate::output::format_table;
-use crate::session::Session;
 
 /// Checks all named machines first, and then rolls them back one at a time.
 pub(in crate::commands) async fn run(

@@ -2,11 +2,10 @@
 
 use std::net::IpAddr;
 
-use crate::survey::EtcdMember;
-
 use super::machines::old_machine_of;
 use super::settings::REIMPORT_HINT;
 use super::{Blocker, BlockerKind, Survey, TakeoverSurvey, blocker};
+use crate::survey::EtcdMember;
 use crate::survey::takeover::{QueryError, QueryErrorKind};
 use crate::urls::host_of;
 

@@ -1,10 +1,10 @@
 //! Distinguishes old machines from new ones, and keeps the steps of `apply` away from old machines.
 
-use crate::survey::EtcdMember;
 use machine_config::OldMachine;
 
 use super::health::describe_member;
 use super::{Action, Blocker, BlockerKind, Plan, Survey, TakeoverSurvey, blocker};
+use crate::survey::EtcdMember;
 use crate::urls::host_of;
 
 /// Returns the old machine that runs an etcd member. A new machine may have the name or the address

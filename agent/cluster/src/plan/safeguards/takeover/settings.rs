@@ -10,8 +10,9 @@ use machine_plan::render::{API_SERVER_PORT, LOAD_BALANCER_PORT};
 
 use super::{Blocker, BlockerKind, TakeoverSurvey, blocker, security};
 use crate::kube_objects::minor_version;
-use crate::survey::takeover::QueryErrorKind;
-use crate::survey::takeover::{ApiServer, KeyMismatch, LiveCluster, LiveNode, TakeoverSettings};
+use crate::survey::takeover::{
+    ApiServer, KeyMismatch, LiveCluster, LiveNode, QueryErrorKind, TakeoverSettings,
+};
 use crate::urls::host_of;
 
 pub(super) const REIMPORT_HINT: &str =

@@ -10,14 +10,14 @@ use machined_proto::{CHECK_POD_PLACEMENT_KEY, HOST_TOKEN_PODS_KEY, v1};
 use tonic::metadata::MetadataValue;
 
 use super::local_files::RotationFiles;
-use crate::args::{GlobalArgs, RotateKeysArgs};
-use crate::client::ApiConnection;
+use crate::args::RotateKeysArgs;
+use crate::client::connection::ApiConnection;
+use crate::client::identity::{self, ClientCertSpec};
+use crate::client::session::{self, GlobalArgs, Session};
+use crate::client::target::Target;
 use crate::cluster_file;
-use crate::commands::rollout::ControlPlaneClient;
 use crate::failure::Failure;
-use crate::identity::{self, ClientCertSpec};
-use crate::session::{self, Session};
-use crate::target::Target;
+use crate::operations::rollout::ControlPlaneClient;
 
 /// The last pass of a rollout, by scope.
 pub(super) type RotationGoals = BTreeMap<RotationScope, RotationPass>;

@@ -8,9 +8,11 @@ use machine_plan::pki::key_rotation::RotationPass;
 use super::cluster::{ClientCertificate, KeyHolder, RotatingCluster, RotationGoals};
 use super::decisions;
 use super::local_files::RotationFiles;
-use crate::args::{OutputFormat, RotateKeysArgs};
+use crate::args::RotateKeysArgs;
+use crate::client::session;
 use crate::failure::Failure;
-use crate::{session, time};
+use crate::output::OutputFormat;
+use crate::time;
 
 /// The longest time after which a kubelet replaces a pod's service account token.
 const TOKEN_REFRESH_TIME: Duration = Duration::from_secs(24 * 3600);

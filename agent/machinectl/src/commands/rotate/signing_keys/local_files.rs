@@ -13,12 +13,12 @@ use machine_config::{ClusterSecrets, ConfigBundle, MachineConfig, Role, Rotation
 use machine_pki::Secret;
 
 use crate::args::RotationFileArgs;
-use crate::commands::generate::checks;
+use crate::cluster_file::config_dir::read_valid_configs_in_dir;
+use crate::cluster_file::documents::differs_only_by_secrets_change;
 use crate::commands::rotate::takeover::check_no_takeover;
-use crate::documents::{ConfigDocument, differs_only_by_secrets_change};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
-use crate::secrets_file::{SecretsFile, SecretsWrite};
+use crate::secrets_file::{SecretsFile, SecretsWrite, next_secrets_path};
 use crate::{cluster_file, command};
 
 /// The new content of the files that still have an old key.
@@ -79,7 +79,7 @@ impl<'a> RotationFiles<'a> {
             .transpose()?;
         let id = cluster_id_from_machine_ca(&current.secrets).unwrap_or_default();
         let machine_ca = |secrets: &ClusterSecrets| cluster_id_from_machine_ca(secrets).ok();
-        let configs = checks::read_valid_configs_in_dir(&args.folder).filter(|(_, bundle)| {
+        let configs = read_valid_configs_in_dir(&args.folder).filter(|(_, bundle)| {
             bundle.config.cluster_id() == id
                 || bundle.secrets.as_ref().and_then(machine_ca).as_ref() == Some(&id)
         });
@@ -335,15 +335,6 @@ impl<'a> RotationFiles<'a> {
     }
 }
 
-/// Inserts `.next` after the first part of the file's name, so that the name still matches the rules
-/// of SOPS and Git: `secrets.sops.yaml` becomes `secrets.next.sops.yaml`.
-pub(in crate::commands) fn next_secrets_path(secrets: &Path) -> PathBuf {
-    let name = secrets.file_name().unwrap_or_default().to_string_lossy();
-    let dot = name.char_indices().skip(1).find(|(_, c)| *c == '.');
-    let (stem, extensions) = name.split_at(dot.map_or(name.len(), |(at, _)| at));
-    secrets.with_file_name(format!("{stem}.next{extensions}"))
-}
-
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let both = one.canonicalize().ok().zip(other.canonicalize().ok());
     both.is_some_and(|(one, other)| one == other)
@@ -360,37 +351,4 @@ fn generate_failure(error: &GenerateError) -> Failure {
         }
         other => Failure::failed(other.to_string()),
     }
-}
-
-/// Refuses to give a new machine keys that the `secrets.yaml` next to its config lists as retired,
-/// and warns if a rotation is in progress. A new machine has no record of any rotation.
-pub(in crate::commands) fn check_keys_of_new_machine(
-    document: &ConfigDocument,
-) -> Result<(), Failure> {
-    let Some(own) = &document.bundle.secrets else {
-        return Ok(());
-    };
-    let retired_by = |path: &Path| {
-        let text = files::read_up_to_config_limit(path)
-            .ok()
-            .map(zeroize::Zeroizing::new)?;
-        let secrets = machine_config::parse_secrets_file(&text).ok()?;
-        secrets.keys_retired_in(own).first().copied()
-    };
-    let secrets = document.path.with_file_name("secrets.yaml");
-    if let Some(kind) = retired_by(&secrets) {
-        return Err(Failure::refused(format!(
-            "cannot configure a new machine with {}: according to {}, a rotation has retired its {kind}",
-            document.path.display(),
-            secrets.display()
-        ))
-        .with_next_step("use the config that machinectl rotate finish wrote, or generate the config again with the new secrets; recreate the machine's enrolment bundle, seed or installer image too"));
-    }
-    if retired_by(&next_secrets_path(&secrets)).is_some() {
-        crate::tell!(
-            "warning: a rotation is in progress, and {} gets the old keys; run machinectl rotate start again as soon as the machine has joined",
-            document.hostname()
-        );
-    }
-    Ok(())
 }

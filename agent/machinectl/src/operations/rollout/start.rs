@@ -1,0 +1,164 @@
+//! Starts a rollout, and uploads its releases.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use machine_cluster::file::ReleaseFileReference;
+use machine_config::Architecture;
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::rollout::ARCHITECTURES_METADATA_KEY;
+use machined_proto::v1::prepare_upgrade_request::Part as RequestPart;
+use machined_proto::v1::start_rollout_request::Part;
+use machined_proto::v1::{
+    Rollout, RolloutOptions, RolloutOrder, StartRolloutRequest, StartRolloutResponse, UpgradeWish,
+};
+use tokio_stream::StreamExt;
+
+use crate::args::StartRolloutArgs;
+use crate::client::connection::ApiConnection;
+use crate::failure::Failure;
+use crate::operations::rollout::{ControlPlaneClient, extensions, releases};
+use crate::releases::release_file::ReleaseFile;
+use crate::wait::ProgressPrinter;
+
+fn build_request(args: &StartRolloutArgs) -> RolloutOrder {
+    // Round up, because zero seconds would select the machine's default.
+    let seconds =
+        |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
+    RolloutOrder {
+        release: Some(UpgradeWish {
+            dry_run: args.dry_run,
+            ..UpgradeWish::default()
+        }),
+        options: Some(RolloutOptions {
+            max_unavailable: args.options.max_unavailable.to_string(),
+            canary_seconds: args.options.canary.map_or(0, seconds),
+            pause_seconds: args.options.pause.map_or(0, seconds),
+            drain_seconds: seconds(args.options.drain_timeout),
+            budget_seconds: seconds(args.options.budget_timeout),
+            max_grace_seconds: args.options.max_grace_period.map_or(0, seconds),
+            machine_timeout_seconds: seconds(args.options.machine_timeout),
+            hours: args.options.hours.iter().map(ToString::to_string).collect(),
+            wait_for: args
+                .options
+                .wait_for
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            downgrade: args.downgrade,
+        }),
+        except: args.options.except.clone(),
+        retry: args.retry,
+        kubernetes: args.kubernetes.clone().unwrap_or_default(),
+        etcd: args.etcd.clone().unwrap_or_default(),
+        extensions: Vec::new(),
+    }
+}
+
+/// Starts a rollout. Returns the rollout and, for a dry run, the current result of each gate.
+pub(crate) async fn start(
+    cluster: &mut ControlPlaneClient,
+    args: &StartRolloutArgs,
+    releases: &[ReleaseFileReference],
+    expected_version: Option<OsVersion>,
+) -> Result<(Rollout, Vec<String>), Failure> {
+    for warning in args
+        .options
+        .hours
+        .iter()
+        .filter_map(machine_plan::rollout::MaintenanceWindow::cron_weekday_warning)
+    {
+        crate::tell!("warning: {warning}");
+    }
+    let releases = &releases::open(releases, expected_version)?;
+    let release = releases.first();
+    let last = cluster
+        .call_any(async |link| {
+            let request = build_request(args);
+            Box::pin(extensions::start_with_extensions(
+                link,
+                request,
+                releases,
+                &args.extensions,
+            ))
+            .await
+        })
+        .await?;
+    let Some(rollout) = last.rollout else {
+        let message = format!(
+            "nothing was changed, because {}:\n  {}",
+            release.map_or_else(
+                || match args.extensions.paths[..] {
+                    [] => "Kubernetes or etcd cannot be upgraded".to_owned(),
+                    _ => "the extensions cannot be rolled out".to_owned(),
+                },
+                |release| format!("version {} cannot be rolled out", release.version)
+            ),
+            last.refused.join("\n  ")
+        );
+        return Err(
+            Failure::refused(crate::name::insert_program_name_and_context(message)).with_next_step(
+                "fix the problems listed above, or leave workers out of the rollout with --except",
+            ),
+        );
+    };
+    if last.was_open {
+        crate::tell!(
+            "this release is already being rolled out with its original options; to change them, run machinectl rollout abort and start the rollout again"
+        );
+    } else if !args.dry_run {
+        crate::tell!(
+            "rollout started: the cluster has received the {} and continues if you disconnect. Follow it with: machinectl rollout status",
+            release.map_or("request", |_| "release")
+        );
+    }
+    Ok((rollout, last.gates))
+}
+
+/// Sends the orders and uploads their releases, if any, printing the progress. Returns the
+/// machine's final response.
+pub(crate) async fn send_start_request(
+    link: &ApiConnection,
+    orders: BTreeMap<Architecture, RolloutOrder>,
+    releases: &[ReleaseFile],
+) -> Result<StartRolloutResponse, Failure> {
+    let (verb, mut progress) = ("rollout start", ProgressPrinter::new(link.target().label()));
+    let label = releases.first().map_or("request", |_| "release");
+    let blobs = releases.iter().map(ReleaseFile::stream);
+    let blobs = blobs.collect::<Result<Vec<_>, _>>()?;
+    let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
+        match sent.part? {
+            RequestPart::Wish(_) => None,
+            RequestPart::Blob(blob) => Some(Part::Blob(blob)),
+        }
+    });
+    let announced: Vec<_> = orders.keys().map(|one| one.name()).collect();
+    let parts = tokio_stream::iter(Vec::from_iter(orders.into_values().map(Part::Order)))
+        .chain(blobs)
+        .map(|part| StartRolloutRequest { part: Some(part) });
+    let mut request = tonic::Request::new(parts);
+    if let Ok(value) = announced.join(",").parse() {
+        request
+            .metadata_mut()
+            .insert(ARCHITECTURES_METADATA_KEY, value);
+    }
+    let mut responses = link
+        .await_response(verb, link.rollout_client().start_rollout(request))
+        .await?;
+    while let Some(response) = responses
+        .message()
+        .await
+        .map_err(|status| link.grpc_status_to_failure(verb, &status))?
+    {
+        match response.percent / 20 * 20 {
+            _ if response.rollout.is_some() || !response.refused.is_empty() => return Ok(response),
+            0 => progress.print_if_changed(label, &response.step),
+            percent => progress.print_if_changed(label, &format!("{}, {percent} %", response.step)),
+        }
+    }
+    Err(Failure::failed(format!(
+        "{}: {verb}: the machine closed the stream without a result",
+        link.target()
+    ))
+    .with_next_step("run the same command again"))
+}

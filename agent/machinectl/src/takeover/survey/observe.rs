@@ -1,0 +1,243 @@
+//! Observes the cluster that is taken over through its API servers, and changes nothing.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::Method;
+use machine_cluster::file::MachineEntry;
+use machine_cluster::kube_objects::{
+    control_plane_component, is_machined_node, items, name_of, node_addresses, pod_flags, text,
+};
+use machine_cluster::survey::local_data::LocalData;
+use machine_cluster::survey::takeover::{
+    ApiServer, LiveCluster, LiveNode, TakeoverSettings, TakeoverSurvey,
+};
+use machine_cluster::survey::{KubernetesNode, Survey};
+use machine_cluster::urls::https_url;
+use machine_config::Endpoint;
+use machine_pki::TrustBundle;
+use machine_plan::render::API_SERVER_PORT;
+use serde_json::Value;
+
+use super::{core_dns, image, observe_etcd};
+use crate::client::session::Session;
+use crate::client::target::Target;
+use crate::cluster_file::ClusterFile;
+use crate::failure::Failure;
+use crate::takeover::live::{self, KubeClient, VERIFIED_ANNOTATION};
+
+const CONCURRENT_NODES: usize = 8;
+const DNS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// During a takeover, adds the running cluster to the survey. The Nodes and the etcd members are
+/// then known even if no agent can list them. At the end of a takeover, examines the old CoreDNS.
+/// `selected_target` returns the current address of a machine, if that machine is selected.
+pub(crate) async fn extend_survey(
+    file: &ClusterFile,
+    settings: Option<&TakeoverSettings>,
+    session: &Session,
+    selected_target: impl Fn(&MachineEntry) -> Option<Target>,
+    survey: &mut Survey,
+) {
+    let Some(settings) = settings else {
+        if survey.has_machine_in_takeover() {
+            let losses = Box::pin(core_dns::find_losses(file)).await;
+            survey.core_dns_losses =
+                losses.map_err(|failure| file.definition.scrub(failure.message));
+        }
+        return;
+    };
+    let live = Box::pin(observe(file, settings, survey)).await;
+    if let Ok(live) = &live {
+        survey.nodes = Ok(live.nodes.iter().map(|node| node.summary.clone()).collect());
+        if settings.has_stacked_etcd() {
+            survey.members = live
+                .etcd
+                .clone()
+                .map(|etcd| etcd.members)
+                .map_err(|failure| failure.message);
+        }
+    }
+    let refused_images =
+        Box::pin(image::find_refusals(file, session, selected_target, survey)).await;
+    survey.takeover = Some(Box::new(TakeoverSurvey {
+        settings: settings.clone(),
+        live: live.map_err(Into::into),
+        refused_images,
+    }));
+}
+
+async fn observe(
+    file: &ClusterFile,
+    settings: &TakeoverSettings,
+    survey: &Survey,
+) -> Result<LiveCluster, Failure> {
+    let kube = live::connect_kube(file, &settings.config).await?;
+    let objects = kube.list("/api/v1/nodes").await?;
+    let volumes = kube.list("/api/v1/persistentvolumes").await?;
+    let pending = objects.iter().map(async |object| {
+        let (name, mut node) = (name_of(object), parse_node(object));
+        // A new Node may not have reported its OS yet.
+        node.is_old = !node.summary.runs_machined && !survey.is_configured(name);
+        if node.is_old {
+            let pods = kube.pods_on(name).await?;
+            node.local = LocalData::find(name, &objects, &volumes, &pods);
+            node.needs_flannel_plugin = pods.iter().any(needs_flannel_plugin);
+            node.flags = pods
+                .iter()
+                .filter_map(|pod| Some((control_plane_component(pod)?, pod_flags(pod))))
+                .collect();
+            node.summary.control_plane |= node.flags.contains_key("kube-apiserver");
+        }
+        if node.summary.control_plane {
+            node.api_server = Some(
+                Box::pin(query_api_server(&kube, &node))
+                    .await
+                    .map_err(Into::into),
+            );
+        }
+        Ok::<_, Failure>(node)
+    });
+    let nodes: Vec<LiveNode> = stream::iter(pending)
+        .buffered(CONCURRENT_NODES)
+        .try_collect()
+        .await?;
+    let endpoint = settings.config.control_plane_endpoint();
+    let endpoint_error = kube.at(&endpoint.url())?.get("/version").await.err();
+    let front_proxy = config_map_value(
+        &kube,
+        "extension-apiserver-authentication",
+        "requestheader-client-ca-file",
+    )
+    .await?;
+    let kubeadm = config_map_value(&kube, "kubeadm-config", "ClusterConfiguration").await?;
+    let kubeadm = serde_saphyr::from_str::<Value>(&kubeadm).unwrap_or_default();
+    let etcd = Box::pin(observe_etcd::observe(file, settings, survey, &nodes)).await;
+    Ok(LiveCluster {
+        nodes,
+        etcd: etcd.map_err(Into::into),
+        endpoint_addresses: resolve(endpoint).await,
+        endpoint_error: endpoint_error.map(Into::into),
+        kube_proxy_server: Box::pin(kube_proxy_server(&kube)).await?,
+        front_proxy_fingerprints: TrustBundle::from_pem([front_proxy.as_str()]).fingerprints(),
+        dns_domain: kubeadm["networking"]["dnsDomain"]
+            .as_str()
+            .map(str::to_owned),
+    })
+}
+
+/// Talos has Flannel's CNI plugin in its OS image, so its Flannel pods do not install the plugin.
+fn needs_flannel_plugin(pod: &Value) -> bool {
+    items(&pod["spec"]["containers"]).any(|container| container["name"] == "kube-flannel")
+        && !items(&pod["spec"]["volumes"])
+            .any(|volume| text(&volume["hostPath"]["path"]).starts_with("/opt/cni"))
+}
+
+pub(in crate::takeover) fn parse_node(object: &Value) -> LiveNode {
+    let metadata = &object["metadata"];
+    LiveNode {
+        summary: KubernetesNode {
+            name: name_of(object).to_owned(),
+            ready: items(&object["status"]["conditions"])
+                .any(|condition| condition["type"] == "Ready" && condition["status"] == "True"),
+            control_plane: metadata["labels"]["node-role.kubernetes.io/control-plane"].is_string(),
+            runs_machined: is_machined_node(object),
+            reset_operation: text(&metadata["annotations"]["machined/reset"]).to_owned(),
+        },
+        uid: text(&metadata["uid"]).to_owned(),
+        addresses: node_addresses(object),
+        has_provider_id: !text(&object["spec"]["providerID"]).is_empty(),
+        is_verified: metadata["annotations"][VERIFIED_ANNOTATION].is_string(),
+        ..LiveNode::default()
+    }
+}
+
+/// Queries a control plane's own API server. Fails unless that server is ready.
+pub(in crate::takeover) async fn query_api_server(
+    kube: &KubeClient,
+    node: &LiveNode,
+) -> Result<ApiServer, Failure> {
+    let flag = |name: &str| node.flag_values("kube-apiserver", name).pop();
+    let port = flag("secure-port").and_then(|port| port.parse::<u16>().ok());
+    let advertised = flag("advertise-address").and_then(|ip| ip.parse::<IpAddr>().ok());
+    let address = advertised
+        .filter(|ip| !ip.is_unspecified())
+        .or(node.addresses.first().copied())
+        .ok_or_else(|| {
+            Failure::unreachable(format!("the Node {} has no IP address", node.summary.name))
+        })?;
+    let url = https_url(address, port.unwrap_or(API_SERVER_PORT));
+    let kube = kube.at(&url)?;
+    let (status, checks) = kube.request(Method::GET, "/readyz?verbose", None).await?;
+    if status != 200 {
+        let failed = text(&checks)
+            .lines()
+            .find(|line| line.starts_with("[-]"))
+            .unwrap_or_default();
+        return Err(Failure::failed(format!(
+            "{url}/readyz returned HTTP {status} {failed}"
+        )));
+    }
+    let version = kube.get("/version").await?.unwrap_or_default();
+    let keys = kube.get("/openid/v1/jwks").await?.unwrap_or_default();
+    Ok(ApiServer {
+        url,
+        version: text(&version["gitVersion"]).to_owned(),
+        uses_kms: text(&checks).contains("]kms-provider"),
+        token_key_ids: items(&keys["keys"])
+            .map(|key| text(&key["kid"]).to_owned())
+            .collect(),
+    })
+}
+
+async fn kube_proxy_server(kube: &KubeClient) -> Result<Option<String>, Failure> {
+    // Operators who replace kube-proxy often leave its ConfigMap behind.
+    let path = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
+    if kube.get(path).await?.is_none() {
+        return Ok(None);
+    }
+    let kubeconfig = config_map_value(kube, "kube-proxy", "kubeconfig.conf").await?;
+    let kubeconfig = serde_saphyr::from_str::<Value>(&kubeconfig).unwrap_or_default();
+    Ok(kubeconfig["clusters"][0]["cluster"]["server"]
+        .as_str()
+        .map(str::to_owned))
+}
+
+/// Returns an empty string if the ConfigMap in `kube-system` or its key does not exist.
+async fn config_map_value(kube: &KubeClient, name: &str, key: &str) -> Result<String, Failure> {
+    let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
+    let object = kube.get(&path).await?.unwrap_or_default();
+    Ok(text(&object["data"][key]).to_owned())
+}
+
+async fn resolve(endpoint: &Endpoint) -> Vec<IpAddr> {
+    if let Some(ip) = endpoint.ip() {
+        return vec![ip];
+    }
+    let lookup = tokio::net::lookup_host((endpoint.host(), endpoint.port()));
+    match tokio::time::timeout(DNS_TIMEOUT, lookup).await {
+        Ok(Ok(addresses)) => addresses.map(|address| address.ip()).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn flannel_needs_the_plugin_unless_its_pod_installs_it() {
+        for (name, path, expected) in [
+            ("kube-flannel", "/etc/cni/net.d", true),
+            ("kube-flannel", "/opt/cni/bin", false),
+            ("other", "/etc/cni/net.d", false),
+        ] {
+            let volume = json!({ "hostPath": { "path": path } });
+            let pod = json!({ "spec": { "containers": [{ "name": name }], "volumes": [volume] } });
+            assert_eq!(needs_flannel_plugin(&pod), expected, "{pod}");
+        }
+    }
+}
