@@ -8,7 +8,6 @@ use serde_json::{Map, Value, json};
 
 use crate::client::target::Target;
 use crate::failure::Failure;
-use crate::local_cluster;
 
 /// Options for merging a fetched kubeconfig into an existing file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,18 +29,19 @@ pub struct MergedKubeconfig {
     pub context: String,
 }
 
-/// Returns the kubeconfig that a machine issued. For a local test cluster, rewrites the server
-/// address so that this computer can reach the API server.
+/// Returns the kubeconfig that a machine issued. `server` replaces its address, for a local cluster
+/// whose API server this computer reaches through a forwarded port.
 pub fn kubeconfig_text_from_response(
     target: &Target,
     response: KubeconfigResponse,
+    server: Option<String>,
 ) -> Result<String, Failure> {
     let text = String::from_utf8(response.kubeconfig).map_err(|_| {
         Failure::failed(format!(
             "{target}: the returned kubeconfig is not valid UTF-8"
         ))
     })?;
-    let Some(server) = local_cluster::port_forwarded_kube_api_url(target) else {
+    let Some(server) = server else {
         return Ok(text);
     };
     let options = MergeOptions {

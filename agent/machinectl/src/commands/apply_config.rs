@@ -40,7 +40,7 @@ struct ApplyConfigResult {
 /// Runs `machinectl apply-config`.
 pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Failure> {
     let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
-    let delivery = &Delivery::open(&args.extensions, &documents)?;
+    let delivery = &Delivery::open(&args.extensions.paths, &documents)?;
     if let Some(code) = &args.code {
         let outcomes = vec![enrol_with_code(common, &args, documents, delivery, code).await?];
         print_results(&args, &outcomes, &[])?;

@@ -1,29 +1,27 @@
 //! The `host` commands, which diagnose machines without the Kubernetes API.
 
-use crate::args::{HostArgs, HostCommand};
+use crate::args::{HostArgs, HostCommand, HostImagesCommand};
 use crate::client::fleet;
 use crate::client::session::{GlobalArgs, Session};
 use crate::failure::Failure;
 use crate::output::{self, pluralize};
-use crate::reports::host::fetch_report;
+use crate::reports::host::{HostQuery, fetch_report};
 
 pub(crate) async fn run(common: &GlobalArgs, args: HostArgs) -> Result<(), Failure> {
-    let (session, command) = (&Session::open(common)?, &args.command);
-    let targets = match command {
-        HostCommand::Images { command: Some(_) } => {
-            session.require_explicit_targets("host images remove")?
-        }
+    let (session, query) = (&Session::open(common)?, &to_query(args.command));
+    let targets = match query {
+        HostQuery::RemoveImage { .. } => session.require_explicit_targets("host images remove")?,
         _ => session.targets()?,
     };
-    match command {
-        HostCommand::Check => crate::tell!("running the checks, which takes up to 15 seconds"),
-        HostCommand::Usage => {
+    match query {
+        HostQuery::Check => crate::tell!("running the checks, which takes up to 15 seconds"),
+        HostQuery::Usage => {
             crate::tell!("measuring the disk usage, which takes up to 20 seconds")
         }
         _ => {}
     }
     let outcomes = fleet::run_concurrently(targets, |target| async move {
-        fetch_report(&session.connect(&target).await?, command).await
+        fetch_report(&session.connect(&target).await?, query).await
     })
     .await;
     let value = fleet::outcomes_to_json(&outcomes, |report| report.value.clone());
@@ -48,5 +46,22 @@ pub(crate) async fn run(common: &GlobalArgs, args: HostArgs) -> Result<(), Failu
             "{} failed",
             pluralize(count, "host check")
         ))),
+    }
+}
+
+fn to_query(command: HostCommand) -> HostQuery {
+    match command {
+        HostCommand::Check => HostQuery::Check,
+        HostCommand::Network { all } => HostQuery::Network { all },
+        HostCommand::Disks => HostQuery::Disks,
+        HostCommand::Usage => HostQuery::Usage,
+        HostCommand::Processes { all } => HostQuery::Processes { all },
+        HostCommand::Containers => HostQuery::Containers,
+        HostCommand::Images { command: None } => HostQuery::Images,
+        HostCommand::Images {
+            command: Some(HostImagesCommand::Remove { image }),
+        } => HostQuery::RemoveImage { image },
+        HostCommand::Ls { path } => HostQuery::Ls { path },
+        HostCommand::Read { path } => HostQuery::Read { path },
     }
 }

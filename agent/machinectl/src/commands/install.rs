@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::operations::configs::{check_hostname_matches, match_configs_to_machines};
 use crate::operations::consoles;
 use crate::operations::extensions::Delivery;
-use crate::operations::install::{InstallOutcome, install_machine};
+use crate::operations::install::{InstallOptions, InstallOutcome, install_machine};
 use crate::output::{self, format_table};
 
 /// Installs all selected machines in parallel, which is safe because none of them runs workloads
@@ -25,7 +25,7 @@ use crate::output::{self, format_table};
 pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Failure> {
     let disk = args.disk.as_deref().map(parse_disk_selector).transpose()?;
     let documents = documents::read_configs(&args.files, args.secrets.as_deref())?;
-    let delivery = &Delivery::open(&args.extensions, &documents)?;
+    let delivery = &Delivery::open(&args.extensions.paths, &documents)?;
     let (args, disk) = (&args, &disk);
     let outcomes = if let Some(code) = &args.code {
         vec![
@@ -61,7 +61,7 @@ pub(super) async fn run(common: &GlobalArgs, args: InstallArgs) -> Result<(), Fa
                 &link,
                 document,
                 disk.clone(),
-                args,
+                options(args),
             )
             .await
         })
@@ -106,7 +106,7 @@ async fn install_from_consoles(
             )));
         };
         let link = enrol::connect_with_code(&target, code, limits).await?;
-        install_machine(session, &link, Some(document), disk.clone(), args).await
+        install_machine(session, &link, Some(document), disk.clone(), options(args)).await
     });
     Ok(outcomes.await)
 }
@@ -141,10 +141,18 @@ async fn install_with_code(
         &link,
         document.as_ref(),
         disk.clone(),
-        args,
+        options(args),
     )
     .await;
     Ok(MachineOutcome { target, result })
+}
+
+fn options(args: &InstallArgs) -> InstallOptions {
+    InstallOptions {
+        dry_run: args.dry_run,
+        wait: args.wait,
+        timeout: args.timeout,
+    }
 }
 
 /// Parses `--disk`, which is a device path (`/dev/…`) or a list of properties (`serial=…,size=…`).

@@ -12,6 +12,7 @@ use crate::cluster_file::{self, ClusterFile};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::kubeconfig::{self, MergeOptions};
+use crate::local_cluster;
 
 /// Fetches an admin kubeconfig and merges it into the local kubeconfig file, or prints it.
 pub(super) async fn run(common: &GlobalArgs, args: KubeconfigArgs) -> Result<(), Failure> {
@@ -87,7 +88,10 @@ async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failu
                 .await
         };
         match answer.await {
-            Ok(answer) => return kubeconfig::kubeconfig_text_from_response(&target, answer),
+            Ok(answer) => {
+                let server = local_cluster::port_forwarded_kube_api_url(&target);
+                return kubeconfig::kubeconfig_text_from_response(&target, answer, server);
+            }
             Err(failure) => first = first.or(Some(failure)),
         }
     }

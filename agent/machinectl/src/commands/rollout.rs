@@ -10,7 +10,7 @@ use crate::client::connection::ApiConnection;
 use crate::client::session::{GlobalArgs, Session};
 use crate::failure::{Failure, FailureKind};
 use crate::operations::rollout::ControlPlaneClient;
-use crate::operations::rollout::start::start;
+use crate::operations::rollout::start::{RolloutRequest, start};
 use crate::output::OutputFormat;
 use crate::{files, reports};
 
@@ -19,7 +19,7 @@ pub(super) async fn run(common: &GlobalArgs, command: RolloutCommand) -> Result<
     let mut cluster = ControlPlaneClient::new(common)?;
     let (rollout, follow, format) = match command {
         RolloutCommand::Start(args) => {
-            let (rollout, gates) = start(&mut cluster, &args, &from_args(&args)?, None).await?;
+            let (rollout, gates) = start(&mut cluster, &build_request(&args)?).await?;
             if args.dry_run {
                 warn_about_pods(&cluster.session, &rollout).await;
                 return files::print_to_stdout(&reports::rollout::format_dry_run(&rollout, &gates));
@@ -88,8 +88,22 @@ async fn warn_about_pods(session: &Session, rollout: &Rollout) {
     crate::operations::drain::print_eviction_warnings(session, targets, max_grace_seconds).await;
 }
 
+fn build_request(args: &StartRolloutArgs) -> Result<RolloutRequest, Failure> {
+    Ok(RolloutRequest {
+        releases: pair_with_digests(args)?,
+        expected_version: None,
+        kubernetes: args.kubernetes.clone(),
+        etcd: args.etcd.clone(),
+        extensions: args.extensions.paths.clone(),
+        options: args.options.clone(),
+        dry_run: args.dry_run,
+        retry: args.retry,
+        downgrade: args.downgrade,
+    })
+}
+
 /// Pairs the releases on the command line with their digests.
-pub(crate) fn from_args(args: &StartRolloutArgs) -> Result<Vec<ReleaseFileReference>, Failure> {
+fn pair_with_digests(args: &StartRolloutArgs) -> Result<Vec<ReleaseFileReference>, Failure> {
     if !args.digest.is_empty() && args.digest.len() != args.release.len() {
         return Err(Failure::usage(
             "the number of --digest options differs from the number of releases",

@@ -352,7 +352,11 @@ impl LocalClusterStartContext<'_> {
                 connection.machine_client().kubeconfig(request),
             )
             .await?;
-        let text = kubeconfig::kubeconfig_text_from_response(target, response)?;
+        let text = kubeconfig::kubeconfig_text_from_response(
+            target,
+            response,
+            super::forwarded::port_forwarded_kube_api_url(target),
+        )?;
         let path = self.folder.join("kubeconfig");
         files::write_atomically(&path, text.as_bytes(), FilePermissions::Owner)?;
         Ok(path.display().to_string())

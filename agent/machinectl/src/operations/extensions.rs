@@ -1,6 +1,7 @@
 //! Decides which extension files a machine gets, and uploads them.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use machine_cluster::survey::ArchitectureSupport;
@@ -9,7 +10,6 @@ use machined_proto::v1::{
     ExtensionHeader, ExtensionStatus, ListExtensionsRequest, ListExtensionsResponse, VersionRequest,
 };
 
-use crate::args::ExtensionFileArgs;
 use crate::client::architecture;
 use crate::client::connection::ApiConnection;
 use crate::client::session::{GlobalArgs, Session};
@@ -169,9 +169,9 @@ impl Delivery {
     }
 
     /// Opens the files that `--extension` gives for these configs.
-    pub fn open(args: &ExtensionFileArgs, documents: &[ConfigDocument]) -> Result<Self, Failure> {
+    pub fn open(paths: &[PathBuf], documents: &[ConfigDocument]) -> Result<Self, Failure> {
         let configs = documents.iter().map(|document| &document.bundle.config);
-        Ok(Self::new(ExtensionFiles::open(&args.paths)?, configs))
+        Ok(Self::new(ExtensionFiles::open(paths)?, configs))
     }
 
     /// Opens the context. Enrolment by code needs no client certificate, so a missing context is an error

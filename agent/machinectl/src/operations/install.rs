@@ -6,7 +6,6 @@ use jiff::Timestamp;
 use machine_plan::storage::disks::DisplaySize;
 use machined_proto::v1::{DiskSelector, InstallPlan, InstallRequest};
 
-use crate::args::InstallArgs;
 use crate::client::connection::ApiConnection;
 use crate::client::session::Session;
 use crate::client::target::Target;
@@ -14,6 +13,15 @@ use crate::cluster_file::documents::ConfigDocument;
 use crate::failure::Failure;
 use crate::operations::extensions::Delivery;
 use crate::wait::{self, ProgressPrinter, WaitGoal, WaitOutcome};
+
+#[derive(Clone, Copy)]
+pub(crate) struct InstallOptions {
+    pub(crate) dry_run: bool,
+    /// Whether to wait until the machine has booted from its disk and applied its config.
+    pub(crate) wait: bool,
+    /// The time limit for the install, and for each later wait.
+    pub(crate) timeout: Duration,
+}
 
 pub(crate) struct InstallOutcome {
     pub(crate) plan: InstallPlan,
@@ -26,7 +34,7 @@ pub(crate) async fn install_machine(
     link: &ApiConnection,
     document: Option<&ConfigDocument>,
     disk: Option<DiskSelector>,
-    args: &InstallArgs,
+    options: InstallOptions,
 ) -> Result<InstallOutcome, Failure> {
     let target = link.target();
     if link.is_configured() {
@@ -42,7 +50,7 @@ pub(crate) async fn install_machine(
     let request = InstallRequest {
         document: document.map_or_else(Vec::new, |d| d.stream.expose().as_bytes().to_vec()),
         disk,
-        dry_run: args.dry_run,
+        dry_run: options.dry_run,
         sent_ms: Timestamp::now().as_millisecond(),
     };
     let mut progress = ProgressPrinter::new(target.label());
@@ -59,7 +67,7 @@ pub(crate) async fn install_machine(
             .map_err(|status| link.grpc_status_to_failure("install", &status))?
         {
             if let Some(new_plan) = answer.plan {
-                if !new_plan.device.is_empty() && !args.dry_run {
+                if !new_plan.device.is_empty() && !options.dry_run {
                     progress.print_if_changed(
                         "disk",
                         &describe_target_disk(&new_plan, &new_plan.device),
@@ -85,13 +93,13 @@ pub(crate) async fn install_machine(
         }
         Ok::<_, Failure>(())
     };
-    match tokio::time::timeout(args.timeout, follow).await {
+    match tokio::time::timeout(options.timeout, follow).await {
         Ok(followed) => followed?,
-        Err(_) => return Err(install_timeout(target, args.timeout)),
+        Err(_) => return Err(install_timeout(target, options.timeout)),
     }
     let result = match document {
         None => "nothing was written",
-        Some(_) if args.dry_run => "nothing was written (dry run)",
+        Some(_) if options.dry_run => "nothing was written (dry run)",
         Some(_) if percent < 100 => {
             return Err(Failure::unreachable(format!(
                 "{target}: the connection was lost at {percent} % of the OS install"
@@ -102,12 +110,19 @@ pub(crate) async fn install_machine(
         }
         Some(_) => "installed, restarts from its disk",
     };
-    if let (false, Some((session, delivery)), Some(document)) = (args.dry_run, session, document) {
-        Box::pin(delivery.send_for_config(session, target, &document.bundle.config, args.timeout))
-            .await?;
+    if let (false, Some((session, delivery)), Some(document)) = (options.dry_run, session, document)
+    {
+        Box::pin(delivery.send_for_config(
+            session,
+            target,
+            &document.bundle.config,
+            options.timeout,
+        ))
+        .await?;
     }
-    if let (true, Some((session, _))) = (args.wait, session) {
-        let reached = wait::until_goal(session, target, WaitGoal::Applied(1), args.timeout).await?;
+    if let (true, Some((session, _))) = (options.wait, session) {
+        let reached =
+            wait::until_goal(session, target, WaitGoal::Applied(1), options.timeout).await?;
         let result = match reached {
             WaitOutcome::NeedsBootstrap => "in effect; the cluster waits for: machinectl bootstrap",
             WaitOutcome::Complete | WaitOutcome::NextBoot => "in effect",

@@ -6,13 +6,10 @@ pub(crate) mod start;
 
 use std::time::{Duration, Instant};
 
-use machine_cluster::file::ReleaseFileReference;
 use machine_config::Role;
 use machine_plan::formats::api_states::{RolloutMachineState, RolloutPhase};
-use machine_plan::formats::os_version::OsVersion;
 use machined_proto::v1::{GetRolloutRequest, Rollout, VersionRequest};
 
-use crate::args::StartRolloutArgs;
 use crate::client::connection::ApiConnection;
 use crate::client::session::{GlobalArgs, Session};
 use crate::client::target::Target;
@@ -41,19 +38,17 @@ pub(crate) fn require_done(rollout: &Rollout) -> Result<(), Failure> {
     )))
 }
 
-/// Starts a rollout if `args` is set, and follows the cluster's rollout until it ends or needs manual
-/// action. `releases` replaces those of `args`, and each must contain `expected_version`.
+/// Starts a rollout if `request` is set, and follows the cluster's rollout until it ends or needs
+/// manual action.
 pub(crate) async fn start_and_follow(
     session: Session,
-    args: Option<&StartRolloutArgs>,
-    releases: &[ReleaseFileReference],
-    expected_version: Option<OsVersion>,
+    request: Option<&start::RolloutRequest>,
     timeout: Duration,
 ) -> Result<Rollout, Failure> {
     let targets = session.all_targets();
     let mut cluster = ControlPlaneClient { session, targets };
-    if let Some(args) = args {
-        start::start(&mut cluster, args, releases, expected_version).await?;
+    if let Some(request) = request {
+        start::start(&mut cluster, request).await?;
     }
     let wait = true;
     cluster

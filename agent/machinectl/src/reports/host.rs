@@ -15,7 +15,6 @@ use machined_proto::v1::{
 use serde_json::Value;
 use tonic::{Code, Response, Status};
 
-use crate::args::{HostCommand, HostImagesCommand};
 use crate::client::connection::ApiConnection;
 use crate::failure::Failure;
 use crate::name;
@@ -26,7 +25,22 @@ const ADMIN_ROLE_REFUSALS: [&str; 2] = [
     "this call needs the role admin",
 ];
 
-/// One machine's response to a `host` command.
+/// A request to a machine's host service.
+#[derive(Debug)]
+pub(crate) enum HostQuery {
+    Check,
+    Network { all: bool },
+    Disks,
+    Usage,
+    Processes { all: bool },
+    Containers,
+    Images,
+    RemoveImage { image: String },
+    Ls { path: String },
+    Read { path: String },
+}
+
+/// One machine's response to a [`HostQuery`].
 pub(crate) struct HostReport {
     pub(crate) value: Value,
     pub(crate) text: String,
@@ -55,14 +69,14 @@ impl HostReport {
     }
 }
 
-/// Runs a `host` command on one machine.
+/// Sends a query to one machine.
 pub(crate) async fn fetch_report(
     link: &ApiConnection,
-    command: &HostCommand,
+    query: &HostQuery,
 ) -> Result<HostReport, Failure> {
     let mut host = link.host_client();
-    Ok(match command {
-        HostCommand::Check => {
+    Ok(match query {
+        HostQuery::Check => {
             let response = call(link, "host check", host.check_host(CheckHostRequest {})).await?;
             let failed = response
                 .checks
@@ -75,7 +89,7 @@ pub(crate) async fn fetch_report(
                 })
             }
         }
-        HostCommand::Network { all } => {
+        HostQuery::Network { all } => {
             let response = call(
                 link,
                 "host network",
@@ -85,7 +99,7 @@ pub(crate) async fn fetch_report(
             let peers = Box::pin(tunnel::fetch(link, &response)).await;
             tunnel::report(response, peers, *all)
         }
-        HostCommand::Disks => {
+        HostQuery::Disks => {
             let response = call(
                 link,
                 "host disks",
@@ -100,7 +114,7 @@ pub(crate) async fn fetch_report(
             ));
             disk_health::report(response, health.await.map(|health| health.disks))
         }
-        HostCommand::Usage => {
+        HostQuery::Usage => {
             let response = call(
                 link,
                 "host usage",
@@ -108,7 +122,7 @@ pub(crate) async fn fetch_report(
             );
             HostReport::new(response.await?, views::usage)
         }
-        HostCommand::Processes { all } => {
+        HostQuery::Processes { all } => {
             let response = call(
                 link,
                 "host processes",
@@ -116,7 +130,7 @@ pub(crate) async fn fetch_report(
             );
             HostReport::new(response.await?, |response| views::processes(response, *all))
         }
-        HostCommand::Containers => {
+        HostQuery::Containers => {
             let response = call(
                 link,
                 "host containers",
@@ -124,7 +138,7 @@ pub(crate) async fn fetch_report(
             );
             HostReport::new(response.await?, views::containers)
         }
-        HostCommand::Images { command: None } => {
+        HostQuery::Images => {
             let response = call(
                 link,
                 "host images",
@@ -132,9 +146,7 @@ pub(crate) async fn fetch_report(
             );
             HostReport::new(response.await?, views::images)
         }
-        HostCommand::Images {
-            command: Some(HostImagesCommand::Remove { image }),
-        } => {
+        HostQuery::RemoveImage { image } => {
             let request = RemoveHostImageRequest {
                 image: image.clone(),
             };
@@ -142,14 +154,14 @@ pub(crate) async fn fetch_report(
                 link.await_response("host images remove", host.remove_host_image(request));
             HostReport::new(response.await?, views::removed_image)
         }
-        HostCommand::Ls { path } => {
+        HostQuery::Ls { path } => {
             let response = link.await_response(
                 "host ls",
                 host.list_host_files(ListHostFilesRequest { path: path.clone() }),
             );
             HostReport::new(response.await?, views::files)
         }
-        HostCommand::Read { path } => {
+        HostQuery::Read { path } => {
             let response = link.await_response(
                 "host read",
                 host.read_host_file(ReadHostFileRequest { path: path.clone() }),

@@ -11,7 +11,6 @@ use machine_pki::code::EnrolmentCode;
 use super::architectures;
 use super::execute::Executor;
 use super::installer::{installed_disks, list_disks};
-use crate::args::InstallArgs;
 use crate::client::enrol::{self, read_enrolment_code};
 use crate::client::fleet;
 use crate::client::target::Target;
@@ -19,8 +18,7 @@ use crate::cluster_file::target_of;
 use crate::failure::{Failure, FailureKind};
 use crate::operations::bootstrap::query_bootstrap_state;
 use crate::operations::consoles;
-use crate::operations::install::install_machine;
-use crate::output::OutputArgs;
+use crate::operations::install::{InstallOptions, install_machine};
 use crate::wait::ProgressPrinter;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -139,8 +137,12 @@ impl Executor<'_> {
                 let blocker = Blocker::already_installed(&entry.name, &disks);
                 return Err(Failure::refused(blocker.message).with_next_step(blocker.next));
             }
-            let args = install_args(self.args.timeout);
-            Box::pin(install_machine(None, &link, Some(&document), None, &args))
+            let options = InstallOptions {
+                dry_run: false,
+                wait: false,
+                timeout: self.args.timeout,
+            };
+            Box::pin(install_machine(None, &link, Some(&document), None, options))
                 .await
                 .map(drop)
         } else {
@@ -178,24 +180,5 @@ impl Executor<'_> {
                 "check the machine's console, and that its config gives it this address",
             )
         })
-    }
-}
-
-/// Returns the options of a plain `machinectl install`, which takes the disk from the config.
-fn install_args(timeout: Duration) -> InstallArgs {
-    InstallArgs {
-        files: Vec::new(),
-        secrets: None,
-        extensions: Default::default(),
-        disk: None,
-        code: None,
-        consoles: None,
-        rename: false,
-        dry_run: false,
-        wait: false,
-        timeout,
-        output: OutputArgs {
-            format: Default::default(),
-        },
     }
 }

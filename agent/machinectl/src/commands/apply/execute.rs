@@ -1,4 +1,4 @@
-//! Carries out the steps of one phase, with the code of the single-purpose commands.
+//! Carries out the steps of one phase.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use machined_proto::v1::{BootstrapRequest, DeleteNodeRequest, EtcdRemoveMemberRe
 
 use super::pacing::{ConfigChange, Pacing};
 use super::{ManagedCluster, architectures, compare, report};
-use crate::args::{ApplyClusterArgs, ExtensionFileArgs, StartRolloutArgs};
+use crate::args::ApplyClusterArgs;
 use crate::client::connection::ApiConnection;
 use crate::client::session::Session;
 use crate::client::target::Target;
@@ -19,8 +19,9 @@ use crate::cluster_file::target_of;
 use crate::failure::Failure;
 use crate::operations::reboot::reboot_and_wait;
 use crate::operations::reset::{check_default_reset, reset_with_default_timeout};
+use crate::operations::rollout::start::RolloutRequest;
 use crate::operations::rollout::start_and_follow;
-use crate::options::rollout::{RolloutOptionArgs, RolloutWaitArgs};
+use crate::options::rollout::RolloutOptionArgs;
 use crate::takeover::steps::TakeoverSteps;
 use crate::wait::{self, PollOutcome, ProgressPrinter, Tolerance, WaitGoal, WaitOutcome};
 
@@ -367,22 +368,11 @@ impl Executor<'_> {
 
     /// Starts a rollout to `target`, if that is set, and follows the cluster's rollout to its end.
     async fn run_rollout(&self, target: Option<&RolloutTarget>) -> Result<(), Failure> {
-        let start = target.map(|target| self.rollout_args(target));
-        let version = target.and_then(|target| target.release);
-        let releases = version.map_or_else(Vec::new, |_| {
-            architectures::releases_in_use(&self.cluster.file, self.survey)
-        });
+        let request = target.map(|target| self.rollout_request(target));
         let own = &self.cluster.session;
         let session = Session::from_context(own.context.clone(), own.limits);
         let timeout = self.args.rollout_timeout;
-        let ended = Box::pin(start_and_follow(
-            session,
-            start.as_ref(),
-            &releases,
-            version,
-            timeout,
-        ))
-        .await?;
+        let ended = Box::pin(start_and_follow(session, request.as_ref(), timeout)).await?;
         match RolloutPhase::parse(&ended.state) {
             // A rollout that waits has only unreachable workers left, which the next survey reports.
             Some(RolloutPhase::Done | RolloutPhase::Waiting) => Ok(()),
@@ -394,31 +384,27 @@ impl Executor<'_> {
         }
     }
 
-    fn rollout_args(&self, target: &RolloutTarget) -> StartRolloutArgs {
+    fn rollout_request(&self, target: &RolloutTarget) -> RolloutRequest {
         let file = &self.cluster.file;
         let release = target.release.and(file.definition.release.as_ref());
-        let paths = release.map_or_else(Vec::new, |_| file.definition.extension_files.clone());
-        StartRolloutArgs {
-            release: Vec::new(),
+        let extensions = release.map_or_else(Vec::new, |_| file.definition.extension_files.clone());
+        RolloutRequest {
+            releases: target.release.map_or_else(Vec::new, |_| {
+                architectures::releases_in_use(file, self.survey)
+            }),
+            expected_version: target.release,
             kubernetes: target
                 .kubernetes_minor
                 .map(|minor| VersionedComponent::ApiServer.format_version(minor)),
             etcd: target
                 .etcd_minor
                 .map(|minor| VersionedComponent::Etcd.format_version(minor)),
-            digest: Vec::new(),
-            extensions: ExtensionFileArgs { paths },
-            dry_run: false,
+            extensions,
             options: RolloutOptionArgs {
                 except: target.except.clone(),
                 ..file.rollout.options.clone()
             },
-            retry: false,
-            downgrade: false,
-            follow: RolloutWaitArgs {
-                wait: true,
-                timeout: self.args.rollout_timeout,
-            },
+            ..RolloutRequest::default()
         }
     }
 }

@@ -8,18 +8,18 @@ use machine_config::Role;
 use machine_plan::formats::stable_text::is_failure_event;
 use machined_proto::v1::{EtcdStatusResponse, Event, LogLine, StatusResponse};
 
-use crate::args::HostCommand;
+use crate::reports::host::HostQuery;
 
 /// How many event or log lines the dashboard keeps.
 pub(super) const MAX_SCROLLBACK_LINES: usize = 1000;
 
 /// The views of the host tab. The reader role may see all of them.
-pub(super) static HOST_VIEWS: [(&str, HostCommand); 5] = [
-    ("network", HostCommand::Network { all: false }),
-    ("disks", HostCommand::Disks),
-    ("processes", HostCommand::Processes { all: false }),
-    ("containers", HostCommand::Containers),
-    ("images", HostCommand::Images { command: None }),
+pub(super) static HOST_VIEWS: [(&str, HostQuery); 5] = [
+    ("network", HostQuery::Network { all: false }),
+    ("disks", HostQuery::Disks),
+    ("processes", HostQuery::Processes { all: false }),
+    ("containers", HostQuery::Containers),
+    ("images", HostQuery::Images),
 ];
 
 /// The systemd units and static pods that the logs view offers.

@@ -16,7 +16,7 @@ use crate::client::target::Target;
 use crate::failure::Failure;
 use crate::files::describe_io_error;
 use crate::reports::health::MachineHealthReport;
-use crate::{kubeconfig, time};
+use crate::{kubeconfig, local_cluster, time};
 
 /// The lifetime of the temporary kubeconfig, which is the shortest that machines issue.
 const KUBECONFIG_LIFETIME_SECONDS: u32 = 600;
@@ -140,7 +140,8 @@ async fn temporary_kubeconfig(
     let issued = link
         .await_response("kubeconfig", machine.kubeconfig(request))
         .await?;
-    let issued = kubeconfig::kubeconfig_text_from_response(target, issued)?;
+    let server = local_cluster::port_forwarded_kube_api_url(target);
+    let issued = kubeconfig::kubeconfig_text_from_response(target, issued, server)?;
     let write_failure = |error: std::io::Error| {
         Failure::failed(format!(
             "cannot write a temporary kubeconfig: {}",

@@ -14,7 +14,6 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::log::{self, LogSelector};
-use crate::args::HostCommand;
 use crate::client::connection::ApiConnection;
 use crate::client::identity::ClientRole;
 use crate::client::session::Session;
@@ -22,12 +21,13 @@ use crate::client::target::Target;
 use crate::failure::Failure;
 use crate::operations::configs::{fetch_config, list_generations};
 use crate::output::{self, OutputFormat};
+use crate::reports::etcd;
 use crate::reports::health::{self, MachineHealthReport};
+use crate::reports::host::{self, HostQuery};
 use crate::reports::logs::format_event;
 use crate::reports::machine::{
     generation_to_json, service_to_json, status_to_json, version_to_json,
 };
-use crate::reports::{etcd, host};
 
 /// How many queries run concurrently against one machine.
 const MAX_CONCURRENT_QUERIES: usize = 4;
@@ -209,13 +209,13 @@ async fn build_queries<'a>(
         all.add(Reader, "metrics-etcd.txt", link.http_get("/metrics/etcd"));
     }
     for (role, name, command) in [
-        (Reader, "network", HostCommand::Network { all: true }),
-        (Reader, "disks", HostCommand::Disks),
-        (Reader, "processes", HostCommand::Processes { all: true }),
-        (Reader, "containers", HostCommand::Containers),
-        (Reader, "images", HostCommand::Images { command: None }),
-        (Operator, "check", HostCommand::Check),
-        (Operator, "usage", HostCommand::Usage),
+        (Reader, "network", HostQuery::Network { all: true }),
+        (Reader, "disks", HostQuery::Disks),
+        (Reader, "processes", HostQuery::Processes { all: true }),
+        (Reader, "containers", HostQuery::Containers),
+        (Reader, "images", HostQuery::Images),
+        (Operator, "check", HostQuery::Check),
+        (Operator, "usage", HostQuery::Usage),
     ] {
         all.add(role, format!("host/{name}.txt"), async move {
             Ok(host::fetch_report(link, &command)

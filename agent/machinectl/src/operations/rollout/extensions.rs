@@ -2,13 +2,13 @@
 //! rollout.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use machine_cluster::survey::ArchitectureSupport;
 use machine_config::Architecture;
 use machined_proto::v1::{RolloutOrder, StartRolloutResponse, UpgradeWish};
 
 use super::start::send_start_request;
-use crate::args::ExtensionFileArgs;
 use crate::client::architecture;
 use crate::client::connection::ApiConnection;
 use crate::failure::Failure;
@@ -22,7 +22,7 @@ pub(crate) async fn start_with_extensions(
     link: &ApiConnection,
     request: RolloutOrder,
     mut releases: &[ReleaseFile],
-    args: &ExtensionFileArgs,
+    paths: &[PathBuf],
 ) -> Result<StartRolloutResponse, Failure> {
     let support = architecture::query_support(link).await?;
     // An older agent can still upgrade an x86-64 cluster. An arm64 machine would refuse that release.
@@ -30,7 +30,7 @@ pub(crate) async fn start_with_extensions(
         releases = &releases[..1];
     }
     let dry_run = request.release.as_ref().is_some_and(|head| head.dry_run);
-    let mut files = ExtensionFiles::for_rollout(&args.paths, releases)?;
+    let mut files = ExtensionFiles::for_rollout(paths, releases)?;
     if files.is_empty() {
         let orders = build_orders(&request, releases, [].into_iter(), dry_run);
         return send_start_request(link, orders, releases).await;

@@ -1,6 +1,7 @@
 //! Starts a rollout, and uploads its releases.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use machine_cluster::file::ReleaseFileReference;
@@ -14,43 +15,68 @@ use machined_proto::v1::{
 };
 use tokio_stream::StreamExt;
 
-use crate::args::StartRolloutArgs;
 use crate::client::connection::ApiConnection;
 use crate::failure::Failure;
 use crate::operations::rollout::{ControlPlaneClient, extensions, releases};
+use crate::options::rollout::RolloutOptionArgs;
 use crate::releases::release_file::ReleaseFile;
 use crate::wait::ProgressPrinter;
 
-fn build_request(args: &StartRolloutArgs) -> RolloutOrder {
+/// The rollout to start.
+#[derive(Default)]
+pub(crate) struct RolloutRequest {
+    /// One release for each CPU architecture. Empty to keep the OS version.
+    pub(crate) releases: Vec<ReleaseFileReference>,
+    /// The version that each release must contain.
+    pub(crate) expected_version: Option<OsVersion>,
+    /// The minor version to upgrade to, such as `v1.37`.
+    pub(crate) kubernetes: Option<String>,
+    /// The minor version to upgrade to, such as `3.7`.
+    pub(crate) etcd: Option<String>,
+    /// Extension files, or directories with such files.
+    pub(crate) extensions: Vec<PathBuf>,
+    pub(crate) options: RolloutOptionArgs,
+    pub(crate) dry_run: bool,
+    /// Whether to start although a machine has rolled back from this version.
+    pub(crate) retry: bool,
+    pub(crate) downgrade: bool,
+}
+
+fn build_order(request: &RolloutRequest) -> RolloutOrder {
     // Round up, because zero seconds would select the machine's default.
     let seconds =
         |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
     RolloutOrder {
         release: Some(UpgradeWish {
-            dry_run: args.dry_run,
+            dry_run: request.dry_run,
             ..UpgradeWish::default()
         }),
         options: Some(RolloutOptions {
-            max_unavailable: args.options.max_unavailable.to_string(),
-            canary_seconds: args.options.canary.map_or(0, seconds),
-            pause_seconds: args.options.pause.map_or(0, seconds),
-            drain_seconds: seconds(args.options.drain_timeout),
-            budget_seconds: seconds(args.options.budget_timeout),
-            max_grace_seconds: args.options.max_grace_period.map_or(0, seconds),
-            machine_timeout_seconds: seconds(args.options.machine_timeout),
-            hours: args.options.hours.iter().map(ToString::to_string).collect(),
-            wait_for: args
+            max_unavailable: request.options.max_unavailable.to_string(),
+            canary_seconds: request.options.canary.map_or(0, seconds),
+            pause_seconds: request.options.pause.map_or(0, seconds),
+            drain_seconds: seconds(request.options.drain_timeout),
+            budget_seconds: seconds(request.options.budget_timeout),
+            max_grace_seconds: request.options.max_grace_period.map_or(0, seconds),
+            machine_timeout_seconds: seconds(request.options.machine_timeout),
+            hours: request
+                .options
+                .hours
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            wait_for: request
                 .options
                 .wait_for
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            downgrade: args.downgrade,
+            downgrade: request.downgrade,
         }),
-        except: args.options.except.clone(),
-        retry: args.retry,
-        kubernetes: args.kubernetes.clone().unwrap_or_default(),
-        etcd: args.etcd.clone().unwrap_or_default(),
+        except: request.options.except.clone(),
+        retry: request.retry,
+        kubernetes: request.kubernetes.clone().unwrap_or_default(),
+        etcd: request.etcd.clone().unwrap_or_default(),
         extensions: Vec::new(),
     }
 }
@@ -58,11 +84,9 @@ fn build_request(args: &StartRolloutArgs) -> RolloutOrder {
 /// Starts a rollout. Returns the rollout and, for a dry run, the current result of each gate.
 pub(crate) async fn start(
     cluster: &mut ControlPlaneClient,
-    args: &StartRolloutArgs,
-    releases: &[ReleaseFileReference],
-    expected_version: Option<OsVersion>,
+    request: &RolloutRequest,
 ) -> Result<(Rollout, Vec<String>), Failure> {
-    for warning in args
+    for warning in request
         .options
         .hours
         .iter()
@@ -70,16 +94,16 @@ pub(crate) async fn start(
     {
         crate::tell!("warning: {warning}");
     }
-    let releases = &releases::open(releases, expected_version)?;
+    let releases = &releases::open(&request.releases, request.expected_version)?;
     let release = releases.first();
     let last = cluster
         .call_any(async |link| {
-            let request = build_request(args);
+            let order = build_order(request);
             Box::pin(extensions::start_with_extensions(
                 link,
-                request,
+                order,
                 releases,
-                &args.extensions,
+                &request.extensions,
             ))
             .await
         })
@@ -88,7 +112,7 @@ pub(crate) async fn start(
         let message = format!(
             "nothing was changed, because {}:\n  {}",
             release.map_or_else(
-                || match args.extensions.paths[..] {
+                || match request.extensions[..] {
                     [] => "Kubernetes or etcd cannot be upgraded".to_owned(),
                     _ => "the extensions cannot be rolled out".to_owned(),
                 },
@@ -106,7 +130,7 @@ pub(crate) async fn start(
         crate::tell!(
             "this release is already being rolled out with its original options; to change them, run machinectl rollout abort and start the rollout again"
         );
-    } else if !args.dry_run {
+    } else if !request.dry_run {
         crate::tell!(
             "rollout started: the cluster has received the {} and continues if you disconnect. Follow it with: machinectl rollout status",
             release.map_or("request", |_| "release")

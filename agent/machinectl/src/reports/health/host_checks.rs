@@ -3,12 +3,11 @@
 use machined_proto::v1::HostCheck;
 
 use super::{HealthFinding, MachineHealthReport};
-use crate::args::HostCommand;
 use crate::client::fleet::{self, MachineOutcome};
 use crate::client::identity::ClientRole;
 use crate::client::session::Session;
 use crate::output::pluralize;
-use crate::reports::host;
+use crate::reports::host::{self, HostQuery};
 
 /// The checks whose failure is the likely cause of the machine's other findings.
 const CAUSE_KINDS: [&str; 4] = ["link", "gateway", "port", "path-mtu"];
@@ -48,7 +47,7 @@ pub(crate) async fn add_failed_host_checks(
         pluralize(targets.len(), "machine")
     );
     let outcomes = fleet::run_concurrently(targets, |target| async move {
-        host::fetch_report(&session.connect(&target).await?, &HostCommand::Check).await
+        host::fetch_report(&session.connect(&target).await?, &HostQuery::Check).await
     });
     for outcome in outcomes.await {
         match outcome.result {

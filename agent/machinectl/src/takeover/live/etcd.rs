@@ -248,13 +248,6 @@ pub struct EtcdStatus {
     pub errors: Vec<String>,
 }
 
-impl EtcdStatus {
-    /// Returns the minor version: 6 for etcd 3.6.4.
-    pub fn minor(&self) -> Option<u16> {
-        machine_cluster::kube_objects::minor_version(&self.version)
-    }
-}
-
 #[derive(Clone, PartialEq, Message)]
 struct MemberListRequest {
     #[prost(bool, tag = "1")]
