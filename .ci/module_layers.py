@@ -148,8 +148,8 @@ class Crate:
             if head not in imports:
                 yield name
 
-    def find_cycle(self, parent: RustPath) -> list[str]:
-        """Describes each import of one cycle among `parent`'s own items and its child modules."""
+    def import_graph(self, parent: RustPath) -> dict[RustPath, dict[RustPath, str]]:
+        """Describes one import for each dependency among `parent`'s own items and its child modules."""
         depth = len(parent)
         graph: dict[RustPath, dict[RustPath, str]] = {}
         for name, module in self.modules.items():
@@ -162,6 +162,11 @@ class Crate:
                         used = used[:-1]
                     if target != parent and used[:depth] == parent and user != used:
                         graph.setdefault(user, {})[used] = f"{module.file} uses {'::'.join(path)}"
+        return graph
+
+    def find_cycle(self, parent: RustPath) -> list[str]:
+        """Describes each import of one cycle among `parent`'s own items and its child modules."""
+        graph = self.import_graph(parent)
         try:
             graphlib.TopologicalSorter(graph).prepare()
         except graphlib.CycleError as error:
@@ -181,14 +186,27 @@ def find_problems(crate: Crate, groups: list[str], limit: int | None) -> Iterato
             yield "\n  ".join([f"{folder} has an import cycle; move the shared items to the lower module:", *cycle])
 
 
+def find_sibling_imports(crate: Crate, group: str) -> Iterator[str]:
+    parent = tuple(group.split("::"))
+    if not crate.children(parent):
+        yield f"{crate.folder.joinpath(*parent)} has no modules to check; correct the group's name"
+    for user, imports in crate.import_graph(parent).items():
+        for used, description in imports.items():
+            if parent not in (user, used):
+                yield f"{description}, but the modules in {group} must be independent; move the shared items below them"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--max-modules", type=int, help="the maximum number of top-level modules")
+    parser.add_argument("--independent", help="a module whose children must not import each other")
     parser.add_argument("root", type=Path, help="the crate's lib.rs or main.rs")
     parser.add_argument("groups", nargs="*", help="modules whose children are also checked, such as reconcile::stages")
     args = parser.parse_args()
     try:
-        problems = list(find_problems(Crate(args.root), args.groups, args.max_modules))
+        crate = Crate(args.root)
+        problems = list(find_problems(crate, args.groups, args.max_modules))
+        problems += find_sibling_imports(crate, args.independent) if args.independent else []
     except (OSError, ValueError) as error:
         sys.exit(f"cannot read the modules of {args.root}: {error}")
     if problems:

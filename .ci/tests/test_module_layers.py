@@ -39,6 +39,14 @@ class ModuleLayersTest(unittest.TestCase):
             with self.subTest(source):
                 self.assertIn("low.rs uses", self.check({"low.rs": source}))
 
+    def test_independent_modules_may_import_only_lower_modules(self) -> None:
+        files = {"low.rs": "mod a; mod b; fn run() { a::run() }", "low/a.rs": "use std::fs;", "low/b.rs": ""}
+        self.assertEqual(self.check(files, "--independent", "low"), "")
+        files["low/a.rs"] = "use super::b::Shared;"
+        self.assertEqual(self.check(files), "")
+        self.assertIn("low/a.rs uses super::b::Shared", self.check(files, "--independent", "low"))
+        self.assertIn("no modules to check", self.check(files, "--independent", "lwo"))
+
     def test_mod_files_and_nested_files_are_read(self) -> None:
         self.assertIn("low/mod.rs uses crate::high", self.check({"low/mod.rs": "use crate::high;"}))
         nested = {"low.rs": "mod real;", "low/real.rs": "use super::super::high;"}
