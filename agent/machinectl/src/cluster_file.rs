@@ -26,7 +26,7 @@ use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 use machine_plan::formats::os_version::OsVersion;
 
-use crate::client::target::{ContextNode, Target};
+use crate::client::target::{ContextNode, Target, target_of};
 use crate::failure::Failure;
 use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};
@@ -310,13 +310,6 @@ pub fn find_in_dir(folder: &Path) -> Option<PathBuf> {
     let path = path.filter(|path| path.is_file() && !is_local_vm_cluster_dir(folder))?;
     let bytes = files::read_up_to_config_limit(&path).ok()?;
     machine_cluster::file::is_cluster_file(&bytes).then_some(path)
-}
-
-/// Returns the name and address at which a machine is contacted.
-pub fn target_of(machine: &MachineEntry) -> Option<Target> {
-    format!("{}={}", machine.name, machine.address.as_ref()?)
-        .parse()
-        .ok()
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, Failure> {

@@ -9,6 +9,8 @@
 #[path = "cluster_file/automation.rs"]
 mod automation;
 mod common;
+#[path = "cluster_file/contexts.rs"]
+mod contexts;
 mod fake;
 
 use std::net::{TcpListener, TcpStream};

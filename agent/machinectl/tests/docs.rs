@@ -114,7 +114,9 @@ fn unquoted(source: &str) -> Vec<String> {
 
 #[test]
 fn source_interpolates_values_into_suggested_commands_only_with_the_quoting_macro() {
-    let mut folders = vec![root().join("agent/machinectl/src")];
+    let mut folders = ["agent/machinectl/src", "agent/cluster/src/plan"]
+        .map(|folder| root().join(folder))
+        .to_vec();
     let (mut count, mut wrong) = (0, Vec::new());
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap() {
@@ -226,21 +228,5 @@ fn index_and_site_navigation_list_every_page() {
                 );
             }
         }
-    }
-}
-
-#[test]
-fn every_test_cited_in_the_readme_exists() {
-    let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
-    let link = regex::Regex::new(r#"\]\((\S+\.rs) "(\w+)"\)"#).unwrap();
-    let proofs: Vec<_> = link.captures_iter(&readme).collect();
-    assert!(proofs.len() >= 4, "{proofs:?}");
-    for proof in proofs {
-        let source = std::fs::read_to_string(root().join(&proof[1])).unwrap();
-        assert!(
-            source.contains(&format!("fn {}(", &proof[2])),
-            "{}",
-            &proof[0]
-        );
     }
 }

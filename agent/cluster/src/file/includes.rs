@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use machine_config::ValueError;
 use machine_config::generate::check_patch_syntax;
 use machine_config::path::DocumentPath;
 use machine_config::unusable_content::{
@@ -41,14 +42,14 @@ pub trait IncludeReader {
     /// # Errors
     ///
     /// Fails if the file does not exist.
-    fn canonicalize(&self, path: &Path) -> Result<PathBuf, machine_config::ValueError>;
+    fn canonicalize(&self, path: &Path) -> Result<PathBuf, ValueError>;
 
     /// Reads and decrypts a file.
     ///
     /// # Errors
     ///
     /// Fails if the file is unreadable, too large or not text.
-    fn read(&self, path: &Path) -> Result<IncludedFile, machine_config::ValueError>;
+    fn read(&self, path: &Path) -> Result<IncludedFile, ValueError>;
 
     /// Whether the file is left out, because it is encrypted and the caller has no key.
     fn skips(&self, _path: &Path) -> bool {
@@ -58,6 +59,23 @@ pub trait IncludeReader {
     /// Returns a warning about how the file is stored. This also applies to a skipped file.
     fn storage_warning(&self, _path: &Path) -> Option<String> {
         None
+    }
+}
+
+/// Skips every included file.
+pub(super) struct NoIncludes;
+
+impl IncludeReader for NoIncludes {
+    fn canonicalize(&self, path: &Path) -> Result<PathBuf, ValueError> {
+        Ok(path.to_owned())
+    }
+
+    fn read(&self, path: &Path) -> Result<IncludedFile, ValueError> {
+        Err(ValueError::new(format!("{} is not read", path.display())))
+    }
+
+    fn skips(&self, _path: &Path) -> bool {
+        true
     }
 }
 
@@ -294,7 +312,7 @@ impl<'a> PatchCollector<'a> {
         name: &str,
         place: SourcePosition,
         path: &DocumentPath,
-        convert: fn(&str, String) -> Result<String, machine_config::ValueError>,
+        convert: fn(&str, String) -> Result<String, ValueError>,
     ) -> Option<(YamlNode, bool)> {
         if let Err(error) = self.reader.canonicalize(&self.resolve(name)) {
             self.fields
@@ -374,7 +392,7 @@ impl<'a> PatchCollector<'a> {
     }
 }
 
-fn refuse_ciphertext(name: &str, text: String) -> Result<String, machine_config::ValueError> {
+fn refuse_ciphertext(name: &str, text: String) -> Result<String, ValueError> {
     match file_ciphertext_error(name, &text) {
         Some(error) => Err(error),
         None => Ok(text),

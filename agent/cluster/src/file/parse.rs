@@ -48,6 +48,19 @@ impl SharedPatches {
 }
 
 impl ClusterDefinition {
+    /// Like [`Self::parse`], but skips all included files. The result has the cluster's name and
+    /// machines, and incomplete configs.
+    ///
+    /// # Errors
+    ///
+    /// Returns the problems of the file itself.
+    pub fn parse_without_includes(
+        path: &Path,
+        bytes: &[u8],
+    ) -> Result<Self, Vec<ClusterFileProblem>> {
+        Self::parse(path, bytes, &super::includes::NoIncludes)
+    }
+
     /// Parses the cluster file at `path`, whose content is `bytes`, and the files that it includes.
     /// The patches are validated by [`Self::render_each`].
     ///

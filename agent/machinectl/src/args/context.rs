@@ -60,7 +60,7 @@ pub struct AddContextArgs {
     /// Issue a new client certificate from this cluster secrets file.
     #[arg(long, value_name = "FILE", conflicts_with = "ca", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// Take the secrets and the machines' addresses from this cluster file.
+    /// Take the secrets and the machines' addresses from this cluster file. Without -n, later commands read the machines from the file again.
     #[arg(short, long, value_name = "FILE", conflicts_with = "ca", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
     /// With --secrets, the client's role.

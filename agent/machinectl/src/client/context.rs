@@ -1,6 +1,8 @@
 //! Reads and writes the contexts file, which stores the user's clusters with their machine
 //! addresses and client credentials, much like a kubeconfig.
 
+mod source;
+
 use std::path::{Path, PathBuf};
 
 use machine_config::ClusterSecrets;
@@ -10,6 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::target::ContextNode;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions, warn_if_readable_by_others};
+
+pub use source::ContextSource;
 
 /// The `apiVersion` of the contexts file format.
 const API_VERSION: &str = "machinectl/v1";
@@ -30,6 +34,9 @@ pub struct Context {
     /// The client's private key in PEM format.
     #[serde(serialize_with = "expose", deserialize_with = "hide")]
     pub key: Secret,
+    /// The cluster file that supersedes `nodes`.
+    #[serde(skip)]
+    pub source: Option<ContextSource>,
 }
 
 // Serializes the key in plain text. This is only used for the contexts file, which has mode 0600.
@@ -120,7 +127,7 @@ impl Contexts {
         // Leave source snippets out of errors, because the lines around a typo may contain a
         // private key.
         let options = serde_saphyr::options! { with_snippet: false };
-        let file: ContextsFile =
+        let mut file: ContextsFile =
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
                 Failure::usage(format!(
                     "cannot parse the contexts file {}: {error}",
@@ -135,6 +142,7 @@ impl Contexts {
                 file.api_version
             )));
         }
+        source::load(&path, &mut file.contexts);
         Ok(Self {
             path,
             lock: None,
@@ -153,6 +161,7 @@ impl Contexts {
         let text = serde_saphyr::to_string(&file).map_err(|error| {
             Failure::failed(format!("cannot serialize the contexts file: {error}"))
         })?;
+        source::save(&self.path, &self.contexts)?;
         files::write_atomically(&self.path, text.as_bytes(), FilePermissions::Owner)
     }
 
@@ -206,8 +215,8 @@ impl Contexts {
     }
 
     /// Adds a context. An existing context of the same name is replaced only if it has the same CA
-    /// or `force` is set. With the same CA, the existing nodes are kept if the new context lists
-    /// none.
+    /// or `force` is set. With the same CA, the existing nodes and their cluster file are kept if the
+    /// new context lists no nodes.
     pub fn add_or_replace(&mut self, mut context: Context, force: bool) -> Result<(), Failure> {
         if context.name.is_empty() {
             return Err(Failure::usage("the context name must not be empty"));
@@ -220,6 +229,7 @@ impl Contexts {
             Some(other) if force || other.ca.trim() == context.ca.trim() => {
                 if context.nodes.is_empty() && other.ca.trim() == context.ca.trim() {
                     context.nodes.clone_from(&other.nodes);
+                    context.source = context.source.or_else(|| other.source.take());
                 }
                 *other = context;
             }
@@ -279,6 +289,7 @@ mod tests {
                 name: "cp1".into(),
                 address: "10.0.0.1:50000".into(),
             }],
+            source: None,
             ca: ca.into(),
             certificate: "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----\n".into(),
             key: Secret::new(

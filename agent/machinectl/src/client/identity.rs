@@ -106,6 +106,7 @@ pub fn new_context_with_client_cert(
         .issue(&request, SystemTime::now())
         .map_err(|error| Failure::failed(format!("cannot issue a client certificate: {error}")))?;
     Ok(Context {
+        source: None,
         name: name.to_owned(),
         nodes,
         ca: ca.certificate_pem().to_owned(),

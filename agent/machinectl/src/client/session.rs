@@ -73,7 +73,8 @@ impl Session {
     pub fn open(common: &GlobalArgs) -> Result<Self, Failure> {
         let context = load_contexts()?
             .requested_or_current(requested_context(common))?
-            .clone();
+            .clone()
+            .with_current_nodes(&common.node);
         if let Some(name) = requested_context(common) {
             name::set_context_for_suggested_commands(name);
         }

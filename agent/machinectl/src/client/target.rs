@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use machine_cluster::file::MachineEntry;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
@@ -240,6 +241,13 @@ pub(crate) fn parse_nodes(node_args: &[String]) -> Result<Vec<ContextNode>, Fail
         nodes.push(node);
     }
     Ok(nodes)
+}
+
+/// Returns the name and address at which a machine is contacted.
+pub fn target_of(machine: &MachineEntry) -> Option<Target> {
+    format!("{}={}", machine.name, machine.address.as_ref()?)
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]

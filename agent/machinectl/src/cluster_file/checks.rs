@@ -11,7 +11,7 @@ use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
 
 use super::addresses::{self, MachineAddresses, normalize_host};
 use super::machine_warnings::MachineWarnings;
-use super::target_of;
+use crate::client::target::target_of;
 
 #[derive(Default)]
 pub(super) struct ClusterChecks {

@@ -8,7 +8,7 @@ use machine_config::unusable_content::git_leftover_error;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::rollout::{MaintenanceWindow, ParseWindowError};
 
-use super::target_of;
+use crate::client::target::target_of;
 use crate::files;
 
 /// Git LFS pointers are smaller than this.

@@ -30,17 +30,14 @@ use machine_cluster::survey::takeover::TakeoverSettings;
 use crate::args::{ClusterPlanArgs, DiffClusterArgs};
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session::{self, GlobalArgs, Session};
-use crate::client::target::Target;
+use crate::client::target::{Target, target_of};
 use crate::cluster_file::{self, ClusterFile};
 use crate::failure::{Failure, FailureKind};
+use crate::operations::configs::USER_SUFFIX;
 use crate::operations::extensions::Delivery;
 use crate::{output, takeover};
 
 pub(super) use converge::apply;
-
-/// The end of the user name in this command's client certificate. Machines record the name with
-/// each config generation, which is how a change by another command is recognized as drift.
-const USER_SUFFIX: &str = " via apply";
 
 /// The validity of the client certificate, which exists only in memory. It outlasts a rollout.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -125,7 +122,7 @@ impl ManagedCluster {
         };
         let machines = file.definition.present_machines();
         let control_planes = machines.filter(|machine| machine.role.is_control_plane());
-        let nodes = control_planes.filter_map(cluster_file::target_of);
+        let nodes = control_planes.filter_map(target_of);
         let nodes = nodes.map(|target| target.to_context_node()).collect();
         let name = &file.definition.name;
         let context = identity::new_context_with_client_cert(name, nodes, &file.secrets, &client)?;
@@ -205,7 +202,7 @@ impl ManagedCluster {
     /// Returns the address at which a machine is now.
     fn target(&self, machine: &MachineEntry) -> Option<Target> {
         let old = self.old_addresses.get(&machine.name).cloned();
-        old.or_else(|| cluster_file::target_of(machine))
+        old.or_else(|| target_of(machine))
     }
 
     /// Removes the values of encrypted files from a failure, which may quote a machine's message.

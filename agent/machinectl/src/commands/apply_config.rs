@@ -18,7 +18,10 @@ use crate::client::session::{self, GlobalArgs, Session};
 use crate::client::target::{self, Target};
 use crate::cluster_file::documents::{self, ConfigDocument};
 use crate::failure::Failure;
-use crate::operations::configs::{check_hostname_matches, match_configs_to_machines};
+use crate::operations::chart_guard;
+use crate::operations::configs::{
+    check_hostname_matches, match_configs_to_machines, warn_if_managed_by_apply,
+};
 use crate::operations::extensions::Delivery;
 use crate::output::{self, format_table, yes_or_no};
 use crate::time;
@@ -103,14 +106,10 @@ async fn apply_to_machine(
             ..Default::default()
         }
     } else {
+        Box::pin(warn_if_managed_by_apply(session, &connection)).await;
         if !args.allow_chart_changes && document.bundle.config.role().is_control_plane() {
             let config = document.stream.expose();
-            Box::pin(crate::operations::chart_guard::check_config(
-                &connection,
-                config,
-                args.dry_run,
-            ))
-            .await?;
+            Box::pin(chart_guard::check_config(&connection, config, args.dry_run)).await?;
         }
         let mut machine = connection.machine_client();
         let call = machine.apply_config(request(args, stream));

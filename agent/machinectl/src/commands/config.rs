@@ -14,7 +14,8 @@ use crate::client::fleet::{self, MachineOutcome};
 use crate::client::session::{GlobalArgs, Session};
 use crate::cluster_file::documents;
 use crate::failure::Failure;
-use crate::operations::configs::{fetch_config, list_generations};
+use crate::operations::chart_guard;
+use crate::operations::configs::{fetch_config, list_generations, warn_if_managed_by_apply};
 use crate::output::{self, OutputArgs, OutputFormat, format_table, yes_or_no};
 use crate::reports::machine::generation_to_json;
 use crate::{files, time};
@@ -150,11 +151,9 @@ async fn rollback(
         session.require_explicit_targets("config rollback")?,
         |target| async move {
             let link = session.connect(&target).await?;
+            Box::pin(warn_if_managed_by_apply(session, &link)).await;
             if !allow_chart_changes {
-                Box::pin(crate::operations::chart_guard::check_rollback(
-                    &link, generation,
-                ))
-                .await?;
+                Box::pin(chart_guard::check_rollback(&link, generation)).await?;
             }
             let request = RollbackConfigRequest {
                 generation,

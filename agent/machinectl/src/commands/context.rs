@@ -7,7 +7,7 @@ use machine_pki::{CertificateFacts, Secret};
 use serde_json::{Value, json};
 
 use crate::args::{AddContextArgs, ContextCommand};
-use crate::client::context::{Context, Contexts};
+use crate::client::context::{Context, ContextSource, Contexts};
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session::{self, GlobalArgs};
 use crate::client::target::parse_nodes;
@@ -25,13 +25,16 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
     match command {
         ContextCommand::List { output } => {
             let current = contexts.current_name();
-            let value = contexts
-                .all()
+            let all = contexts.all().iter();
+            let all: Vec<_> = all
+                .map(|context| context.clone().with_current_nodes(&[]))
+                .collect();
+            let value = all
                 .iter()
                 .map(|context| context_to_json(context, current == Some(&context.name)))
                 .collect();
             output::print_result(output.format, &value, || {
-                let rows = contexts.all().iter().map(|context| row(context, current));
+                let rows = all.iter().map(|context| row(context, current));
                 format_table(
                     &["CURRENT", "NAME", "NODES", "USER", "ROLE", "EXPIRES"],
                     rows,
@@ -47,6 +50,7 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
         ContextCommand::Show { name, output } => {
             let context = contexts
                 .requested_or_current(name.as_deref().or(session::requested_context(common)))?;
+            let context = &context.clone().with_current_nodes(&[]);
             let value = context_to_json(context, contexts.current_name() == Some(&context.name));
             files::print_to_stdout(&output::to_json_or_yaml(&value, output.format)?)
         }
@@ -58,7 +62,9 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
                 contexts.make_current(&args.name)?;
             }
             contexts.save()?;
-            let nodes = contexts.find(&args.name).map_or(0, |c| c.nodes.len());
+            let saved = contexts.find(&args.name).cloned();
+            let saved = saved.map(|context| context.with_current_nodes(&[]));
+            let nodes = saved.as_ref().map_or(0, |context| context.nodes.len());
             let current = if current {
                 ", and is now the current context"
             } else {
@@ -69,7 +75,12 @@ pub(super) fn run(common: &GlobalArgs, command: ContextCommand) -> Result<(), Fa
                 args.name,
                 pluralize(nodes, "node")
             );
-            if nodes == 0 {
+            if let Some(source) = saved.and_then(|context| context.source) {
+                crate::tell!(
+                    "the context follows the machines in {}",
+                    source.path.display()
+                );
+            } else if nodes == 0 {
                 let add = command!("machinectl context add {} … -n NAME=ADDRESS", args.name);
                 crate::tell!("to add nodes to the context: {add}");
             }
@@ -90,11 +101,13 @@ fn build_context(
     contexts: &mut Contexts,
 ) -> Result<Context, Failure> {
     let mut nodes = parse_nodes(&common.node)?;
+    let mut source = None;
     let secrets = match (&args.file, args.secrets.as_deref()) {
         (Some(path), secrets) => {
             let cluster = ClusterFile::read(path, secrets, &Default::default())?;
             if nodes.is_empty() {
                 nodes = cluster.context_nodes();
+                source = ContextSource::new(path, &cluster.definition.name);
             }
             Some(cluster.secrets)
         }
@@ -110,7 +123,8 @@ fn build_context(
             lifetime: args.lifetime,
         };
         contexts.replace_retired_ca(&args.name, secrets);
-        return identity::new_context_with_client_cert(&args.name, nodes, secrets, &client);
+        let context = identity::new_context_with_client_cert(&args.name, nodes, secrets, &client)?;
+        return Ok(Context { source, ..context });
     }
     let (Some(ca), Some(certificate), Some(key)) = (&args.ca, &args.certificate, &args.key) else {
         return Err(Failure::usage(
@@ -118,6 +132,7 @@ fn build_context(
         ));
     };
     let context = Context {
+        source: None,
         name: args.name.clone(),
         nodes,
         ca: files::read_text(ca)?,
@@ -204,12 +219,16 @@ fn context_to_json(context: &Context, current: bool) -> Value {
     let facts = facts.as_ref();
     let nodes = context.nodes.iter();
     let nodes = nodes.map(|node| json!({ "name": node.name, "address": node.address }));
-    json!({
+    let mut value = json!({
         "name": context.name,
         "current": current,
         "nodes": nodes.collect::<Vec<_>>(),
         "user": facts.map(|facts| facts.common_name.clone()),
         "role": facts.map(role),
         "expires": facts.map(|facts| time::format_timestamp(facts.not_after.saturating_mul(1000))),
-    })
+    });
+    if let Some(source) = &context.source {
+        value["clusterFile"] = source.path.to_string_lossy().into();
+    }
+    value
 }

@@ -8,6 +8,7 @@ use crate::args::KubeconfigArgs;
 use crate::client::context;
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session::{GlobalArgs, Session};
+use crate::client::target::target_of;
 use crate::cluster_file::{self, ClusterFile};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
@@ -59,7 +60,7 @@ fn session_for_control_planes(
     let machines = cluster.definition.present_machines();
     let nodes = machines
         .filter(|machine| machine.role.is_control_plane())
-        .filter_map(cluster_file::target_of)
+        .filter_map(target_of)
         .map(|target| target.to_context_node())
         .collect();
     let (name, admin) = (&cluster.definition.name, ClientCertSpec::admin());

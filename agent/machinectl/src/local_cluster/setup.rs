@@ -11,7 +11,7 @@ use machine_pki::Secret;
 use super::options::{BackendChoice, CreateClusterArgs};
 use super::state::{self, LocalCluster, SECRETS_FILE};
 use super::{cluster_file, plan};
-use crate::client::context::Context;
+use crate::client::context::{Context, ContextSource};
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session;
 use crate::cluster_file::documents;
@@ -93,12 +93,20 @@ pub(super) fn create_secrets_configs_and_context(
         let path = cluster_file::machine_config_path(folder, machine);
         files::write_atomically(&path, config.expose().as_bytes(), FilePermissions::Owner)?;
     }
+    contexts.add_or_replace(following_file(&context, folder), false)?;
     contexts.save()?;
     Ok(LocalClusterStateAndConfigs {
         configs: read_configs(folder, &state)?,
         state,
         context,
     })
+}
+
+fn following_file(context: &Context, folder: &Path) -> Context {
+    Context {
+        source: ContextSource::new(&cluster_file::path(folder), &context.name),
+        ..context.clone()
+    }
 }
 
 fn read_configs(folder: &Path, state: &LocalCluster) -> Result<Vec<Secret>, Failure> {
@@ -157,13 +165,17 @@ pub(super) fn load_interrupted_setup(
     let secrets = documents::read_secrets(&folder.join(SECRETS_FILE)).map_err(unusable)?;
     Ok(Some(LocalClusterStateAndConfigs {
         configs: read_configs(folder, &state).map_err(unusable)?,
-        context: ensure_context(&state, &secrets)?,
+        context: ensure_context(folder, &state, &secrets)?,
         state,
     }))
 }
 
 /// Returns the cluster's context, and recreates it if it is missing.
-fn ensure_context(state: &LocalCluster, secrets: &ClusterSecrets) -> Result<Context, Failure> {
+fn ensure_context(
+    folder: &Path,
+    state: &LocalCluster,
+    secrets: &ClusterSecrets,
+) -> Result<Context, Failure> {
     let mut contexts = session::load_contexts_for_update()?;
     let ours =
         |context: &&Context| context.ca.trim() == secrets.machine_ca.issuing_certificate.trim();
@@ -176,7 +188,7 @@ fn ensure_context(state: &LocalCluster, secrets: &ClusterSecrets) -> Result<Cont
         secrets,
         &ClientCertSpec::admin(),
     )?;
-    contexts.add_or_replace(context.clone(), false)?;
+    contexts.add_or_replace(following_file(&context, folder), false)?;
     contexts.make_current(&state.name)?;
     contexts.save()?;
     Ok(context)

@@ -9,6 +9,7 @@ use crate::client::connection::ApiConnection;
 use crate::client::session::Session;
 use crate::client::target::{self, ContextNode, Target};
 use crate::cluster_file::documents::ConfigDocument;
+use crate::commands::apply::converge::apply;
 use crate::failure::Failure;
 use crate::files;
 use crate::output::pluralize;
@@ -157,4 +158,27 @@ pub(crate) fn check_keys_of_new_machine(document: &ConfigDocument) -> Result<(),
         );
     }
     Ok(())
+}
+
+/// The end of the user name in the client certificate of `apply`. Machines record the name with
+/// each config generation, which is how a change by another command is recognized as drift.
+pub(crate) const USER_SUFFIX: &str = " via apply";
+
+/// Warns that the next `apply` reverts a config change, if a cluster file describes the machine.
+pub(crate) async fn warn_if_managed_by_apply(session: &Session, link: &ApiConnection) {
+    let name = link.target().label();
+    let is_in_file = session.context.source.is_some()
+        && session.context.nodes.iter().any(|node| node.name == name);
+    // The command's own call reports a machine that cannot list its generations.
+    let was_applied = async || {
+        let generations = list_generations(link).await.unwrap_or_default();
+        generations
+            .iter()
+            .any(|generation| generation.by.ends_with(USER_SUFFIX))
+    };
+    if is_in_file || was_applied().await {
+        crate::tell!(
+            "warning: a cluster file manages {name}, so the next machinectl apply reverts this change unless the file has it too"
+        );
+    }
 }

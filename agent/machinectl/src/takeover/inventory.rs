@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use super::file::TakeoverFile;
 use super::live::{self, EtcdClient, KubeClient};
-use crate::client::target::Target;
-use crate::cluster_file::{ClusterFile, target_of};
+use crate::client::target::{Target, target_of};
+use crate::cluster_file::ClusterFile;
 use crate::failure::{Failure, FailureKind};
 
 /// The facts about a Node that a takeover depends on.

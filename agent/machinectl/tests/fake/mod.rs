@@ -66,6 +66,8 @@ pub struct FakeState {
     pub is_installed: bool,
     /// The number of config generations that the history lists after the first two.
     pub later_generations: Arc<std::sync::atomic::AtomicU64>,
+    /// The user who has stored all config generations.
+    pub config_author: Arc<Mutex<String>>,
     /// `None` simulates an agent that cannot rotate keys.
     pub rotation: Option<key_rotation::FakeRotation>,
 }
@@ -483,6 +485,7 @@ impl MachineService for FakeMachine {
         let one = |number| Generation {
             number,
             state: "confirmed".into(),
+            by: self.state.config_author.lock().unwrap().clone(),
             ..Default::default()
         };
         let newest = 2 + self.state.later_generations.load(Ordering::SeqCst);

@@ -9,11 +9,12 @@ use machined_proto::v1::{
     ApplyConfigRequest, ApplyMode, Disk, Generation, GetHostDisksRequest, ListGenerationsRequest,
 };
 
-use super::{ManagedCluster, USER_SUFFIX, erased_disks, restarts, revision};
+use super::{ManagedCluster, erased_disks, restarts, revision};
 use crate::charts::record::config_request;
 use crate::client::connection::ApiConnection;
 use crate::failure::{Failure, FailureKind};
 use crate::files;
+use crate::operations::configs::USER_SUFFIX;
 
 impl ManagedCluster {
     /// Returns a machine's config, with `held_version` instead of the file's Kubernetes version if

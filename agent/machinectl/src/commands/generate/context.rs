@@ -37,7 +37,11 @@ impl UnsavedContexts {
         let new = previous.is_none() || args.force;
         let context = match previous {
             // Adding machines changes neither the client identity nor the current context.
-            Some(context) if !new => Context { nodes, ..context },
+            Some(context) if !new => Context {
+                nodes,
+                source: None,
+                ..context
+            },
             _ => identity::new_context_with_client_cert(
                 &args.name,
                 nodes,

@@ -12,6 +12,7 @@ use tonic::metadata::MetadataValue;
 use super::local_files::RotationFiles;
 use crate::args::RotateKeysArgs;
 use crate::client::connection::ApiConnection;
+use crate::client::context::Context;
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session::{self, GlobalArgs, Session};
 use crate::client::target::Target;
@@ -95,7 +96,12 @@ impl RotatingCluster {
             client.user = old.common_name;
         }
         let nodes = context.nodes.clone();
-        *context = identity::new_context_with_client_cert(&context.name, nodes, secrets, &client)?;
+        let renewed =
+            identity::new_context_with_client_cert(&context.name, nodes, secrets, &client)?;
+        *context = Context {
+            source: context.source.take(),
+            ..renewed
+        };
         Ok(ClientCertificate::Issued)
     }
 
