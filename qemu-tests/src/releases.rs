@@ -19,7 +19,10 @@ pub fn release(name: &str) -> anyhow::Result<String> {
 /// variable names.
 pub fn built_file(variable: &str, relative: &str) -> anyhow::Result<String> {
     let folder = std::env::var_os(variable).with_context(|| {
-        format!("{variable} must name the directory with {relative}: run the tests with their `just` recipes")
+        format!(
+            "{variable} must name the directory with {relative}: run the tests with their `just` \
+             recipes"
+        )
     })?;
     let path = PathBuf::from(folder).join(relative);
     ensure!(path.exists(), "{} is missing", path.display());

@@ -347,7 +347,8 @@ fn drivers_of_absent_gpus_load_as_far_as_the_missing_device() -> anyhow::Result<
     let test_dir = TestDir::new("extension-drivers")?;
     let mut machine = TestMachine::enrol(&test_dir, NAMES, false)?;
     machine.until_activated(NAMES)?;
-    machine.ensure_prints("echo $(ls -d /sys/module/amdgpu /sys/module/i915 /sys/module/xe | wc -l) $(systemctl is-active multipathd)", "3 active")?;
+    machine.ensure_prints("echo $(ls -d /sys/module/amdgpu /sys/module/i915 /sys/module/xe | wc -l) $(systemctl is-active multipathd)", "3 \
+        active")?;
     machine.ensure_prints("modinfo -F signer nvidia", "owner")?;
     let status = machine.until_machinectl_prints(&["status"], "extension-failed")?;
     ensure!(

@@ -216,7 +216,10 @@ fn upgrade_reinstall_and_reset_cover_both_disks() -> anyhow::Result<()> {
     rig.run(&machine, &["apply-config", "-f", &rig.config_path()])?;
     let on_second = "mkdir -p /run/look && mount -o ro $(readlink -f /dev/disk/by-id/nvme-QEMU_NVMe_Ctrl_second-part1) /run/look";
     machine.sh(
-        &format!("until {on_second} && grep -r hugepages /run/look/loader/entries; do umount /run/look; sleep 2; done; umount /run/look"),
+        &format!(
+            "until {on_second} && grep -r hugepages /run/look/loader/entries; do umount \
+             /run/look; sleep 2; done; umount /run/look"
+        ),
         300,
     )?;
     machine.cut_power();

@@ -70,7 +70,10 @@ fn reset_wipes_the_machine_despite_a_power_cut_so_it_can_be_reused() -> anyhow::
         400,
     )?;
     machine.sh(
-        &format!("printf '\\007\\0\\0\\0000\\0\\0\\0' >{LEFTOVER_EFI_VARIABLE} && echo left >/var/left && sync"),
+        &format!(
+            "printf '\\007\\0\\0\\0000\\0\\0\\0' >{LEFTOVER_EFI_VARIABLE} && echo left >/var/left \
+             && sync"
+        ),
         30,
     )?;
 

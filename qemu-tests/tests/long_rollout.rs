@@ -30,7 +30,10 @@ fn rollout_stops_on_an_unbootable_release_and_finishes_with_a_good_release() -> 
     let stopped =
         machinectl_fails(home, &["rollout", "start", &bad, "--wait"], UPGRADE_TIMEOUT)?.stdout;
     ensure!(
-        stopped.contains("0 of 2 machines done; stopped: cp1: the machine rolled back to version 0.0.0: the new version failed to boot"),
+        stopped.contains(
+            "0 of 2 machines done; stopped: cp1: the machine rolled back to version 0.0.0: the \
+             new version failed to boot"
+        ),
         "{stopped}"
     );
     machinectl(home, &["rollout", "abort"], 120)?;

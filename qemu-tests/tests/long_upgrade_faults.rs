@@ -29,7 +29,8 @@ fn power_cut_command(start: u8) -> String {
 }
 
 /// Prints the serial numbers of the disks that hold the boot, etcd and state partitions.
-const PRINT_DISK_SERIALS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); cat /sys/class/block/${p##*/}/../device/serial; done";
+const PRINT_DISK_SERIALS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); \
+                                  cat /sys/class/block/${p##*/}/../device/serial; done";
 
 /// Creates a second disk with the same version installed. All its partitions have the same names,
 /// and the `/usr` partitions also have the same IDs.

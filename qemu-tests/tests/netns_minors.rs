@@ -14,7 +14,8 @@ const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
 /// Enables an API that only 1.35 has, and a feature gate that 1.37 has removed.
-const REMOVED_FEATURES: &str = "extraArgs: {runtime-config: scheduling.k8s.io/v1alpha1=true, feature-gates: 'GenericWorkload=true,APIServerTracing=true'}, ";
+const REMOVED_FEATURES: &str = "extraArgs: {runtime-config: scheduling.k8s.io/v1alpha1=true, \
+                                feature-gates: 'GenericWorkload=true,APIServerTracing=true'}, ";
 
 /// An object of the removed API, and a node without the agent whose kubelet is too old for 1.37.
 const BLOCKING_OBJECTS: &str = "
@@ -270,7 +271,8 @@ fn minor_upgrade_reports_removed_apis_and_rolls_back_a_failing_api_server() -> a
     cluster.complete_reboot("cp1", 300)?;
     cluster.complete_reboot("w1", 300)?;
     cluster.until_rollout(
-        "newer minor versions; upgrade to them with: machinectl rollout start --etcd 3.7 --kubernetes v1.37",
+        "newer minor versions; upgrade to them with: machinectl rollout start --etcd 3.7 \
+         --kubernetes v1.37",
         180,
     )?;
     let versions = |cluster: &mut Cluster| -> anyhow::Result<String> {

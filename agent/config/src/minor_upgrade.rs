@@ -59,7 +59,11 @@ fn removed_api_problems(config: &MachineConfig, minor: u16) -> Vec<String> {
                 && format!("{key}/").starts_with(&format!("{}/", api.api_version))
         });
         problems.extend(named.map(|api| {
-            format!("cluster.apiServer.extraArgs: runtime-config refers to {}, which was removed in Kubernetes v1.{minor} (remove it from the list)", api.api_version)
+            format!(
+                "cluster.apiServer.extraArgs: runtime-config refers to {}, which was removed in \
+                 Kubernetes v1.{minor} (remove it from the list)",
+                api.api_version
+            )
         }));
     }
     let network = match config.network_addon() {
@@ -79,10 +83,15 @@ fn removed_api_problems(config: &MachineConfig, minor: u16) -> Vec<String> {
                 });
                 problems.extend(named.map(|api| {
                     format!(
-                        "cluster.{field}[{index}]: Kubernetes v1.{minor} no longer serves {} in {} ({})",
+                        "cluster.{field}[{index}]: Kubernetes v1.{minor} no longer serves {} in \
+                         {} ({})",
                         api.kind,
                         api.api_version,
-                        if api.has_other_version { "migrate the object to a newer API version" } else { "remove the object" }
+                        if api.has_other_version {
+                            "migrate the object to a newer API version"
+                        } else {
+                            "remove the object"
+                        }
                     )
                 }));
             }

@@ -65,7 +65,8 @@ pub(crate) fn redacted_secret_problems(node: &YamlNode, text: &str) -> Vec<Confi
             conflicts_with_pod_subnet: false,
         };
     if is_fully_redacted(node, text) {
-        let hint = "omit the redacted ClusterSecrets document to keep the machine's current secrets; a new machine needs the real cluster secrets";
+        let hint = "omit the redacted ClusterSecrets document to keep the machine's current \
+                    secrets; a new machine needs the real cluster secrets";
         return vec![problem(
             node,
             &DocumentPath::root(),

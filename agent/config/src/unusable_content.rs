@@ -39,7 +39,8 @@ pub fn ciphertext_error(subject: &str, text: &str) -> Option<ValueError> {
     let mut prefixes = CIPHERTEXT_PREFIXES.iter();
     let (_, tool) = prefixes.find(|(prefix, _)| first.starts_with(*prefix))?;
     let message = format!("{subject} contains {tool} ciphertext that was not decrypted");
-    let hint = "use the clear text, or a whole file that is encrypted with SOPS or age; a SOPS file needs its sops metadata, and an age file must start with its BEGIN line";
+    let hint = "use the clear text, or a whole file that is encrypted with SOPS or age; a SOPS \
+                file needs its sops metadata, and an age file must start with its BEGIN line";
     Some(ValueError::new(message).with_hint(hint))
 }
 

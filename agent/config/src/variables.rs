@@ -8,7 +8,8 @@ use crate::yaml::{self, SourcePosition, YamlNode};
 pub const VARIABLE_HINT: &str =
     "variables are not expanded; write the value, or run the file through envsubst first";
 
-const REFERENCE_HINT: &str = "references are not resolved; write the value in an encrypted file, or resolve the reference first, as with op inject or vals eval";
+const REFERENCE_HINT: &str = "references are not resolved; write the value in an encrypted file, \
+                              or resolve the reference first, as with op inject or vals eval";
 
 /// The fields that hold other programs' files, in which variables are common.
 const VERBATIM_FIELDS: [&str; 4] = ["extraManifests", "manifests", "files", "udevRules"];

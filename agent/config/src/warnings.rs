@@ -85,12 +85,15 @@ fn unreachable_endpoint(config: &MachineConfig) -> Option<String> {
     let is_control_plane_ip = |ip: IpAddr| {
         config.control_plane_addresses().contains(&ip) || vip == Some(ip) || own.contains(&ip)
     };
-    (ip.is_some_and(is_control_plane_ip) && endpoint.port() != Endpoint::DEFAULT_KUBERNETES_API_PORT).then(|| {
-        format!(
-            "cluster.controlPlaneEndpoint {endpoint} has the wrong port: control planes serve the Kubernetes API only on port {}",
-            Endpoint::DEFAULT_KUBERNETES_API_PORT
-        )
-    })
+    (ip.is_some_and(is_control_plane_ip)
+        && endpoint.port() != Endpoint::DEFAULT_KUBERNETES_API_PORT)
+        .then(|| {
+            format!(
+                "cluster.controlPlaneEndpoint {endpoint} has the wrong port: control planes serve \
+                 the Kubernetes API only on port {}",
+                Endpoint::DEFAULT_KUBERNETES_API_PORT
+            )
+        })
 }
 
 /// Warns if the virtual IP or the service subnet is in an IP family that `cluster.controlPlanes`
@@ -107,7 +110,8 @@ fn ip_family_mismatch(config: &MachineConfig) -> Option<String> {
         .into_iter()
         .find_map(|(name, ip)| Some((name, ip.filter(is_other_family)?)))?;
     Some(format!(
-        "cluster.{name} ({ip}) is in a different IP family than cluster.controlPlanes: the control planes also need an address in that family"
+        "cluster.{name} ({ip}) is in a different IP family than cluster.controlPlanes: the \
+         control planes also need an address in that family"
     ))
 }
 
@@ -158,7 +162,10 @@ fn virtual_ip_family_mismatch(config: &MachineConfig) -> Option<String> {
     let pods = || config.pod_subnets().first().map(IpNet::addr);
     let own = config.kubelet().node_ip.or(subnets).or_else(pods)?;
     (own.is_ipv4() != vip.is_ipv4()).then(|| {
-        format!("cluster.virtualIP ({vip}) is in a different IP family than the node's address: no control plane will hold the virtual IP")
+        format!(
+            "cluster.virtualIP ({vip}) is in a different IP family than the node's address: no \
+             control plane will hold the virtual IP"
+        )
     })
 }
 
@@ -185,7 +192,8 @@ fn deprecated_ipvs_mode(config: &MachineConfig) -> Option<String> {
     let proxy = config.kube_proxy();
     let ipvs = proxy.enabled && proxy.mode == ProxyMode::Ipvs;
     (ipvs && config.effective_kubernetes_version().is_at_least_minor(35)).then(|| {
-        "cluster.proxy.mode ipvs is deprecated since Kubernetes v1.35 and will be removed in a later version: use nftables instead"
+        "cluster.proxy.mode ipvs is deprecated since Kubernetes v1.35 and will be removed in a \
+         later version: use nftables instead"
             .to_owned()
     })
 }
@@ -203,7 +211,8 @@ fn missing_node_restriction(config: &MachineConfig) -> Option<String> {
         .split(',')
         .any(|plugin| plugin.trim() == "NodeRestriction");
     (!guarded).then(|| {
-        "enable-admission-plugins in cluster.apiServer does not include NodeRestriction: any kubelet can modify other nodes and their pods"
+        "enable-admission-plugins in cluster.apiServer does not include NodeRestriction: any \
+         kubelet can modify other nodes and their pods"
             .to_owned()
     })
 }
@@ -239,7 +248,8 @@ fn missing_dual_stack_gate(config: &MachineConfig) -> Option<String> {
         .split(',')
         .any(|gate| gate.trim() == "IPv6DualStack=true");
     (!gated).then(|| {
-        "feature-gates in cluster.apiServer does not include IPv6DualStack=true: the API server will not start with two service subnets"
+        "feature-gates in cluster.apiServer does not include IPv6DualStack=true: the API server \
+         will not start with two service subnets"
             .to_owned()
     })
 }
@@ -256,7 +266,8 @@ fn missing_shutdown_gate(config: &MachineConfig) -> Option<String> {
         .find(|field| kubelet.contains_key(*field))
         .filter(|_| early)?;
     Some(format!(
-        "machine.kubelet.extraConfig sets {field}: kubelet 1.20 will not start unless featureGates: {{GracefulNodeShutdown: true}} is also set"
+        "machine.kubelet.extraConfig sets {field}: kubelet 1.20 will not start unless \
+         featureGates: {{GracefulNodeShutdown: true}} is also set"
     ))
 }
 
@@ -269,7 +280,10 @@ fn unsupported_kubernetes_version(config: &MachineConfig) -> Option<String> {
     );
     let newest = KubernetesVersion::NEWEST_MINOR;
     (config.role().is_kubernetes_node() && !version.is_at_least_minor(oldest)).then(|| {
-        format!("cluster.kubernetesVersion {version} is not in any supported OS image: the images contain v1.{oldest} to v1.{newest}")
+        format!(
+            "cluster.kubernetesVersion {version} is not in any supported OS image: the images \
+             contain v1.{oldest} to v1.{newest}"
+        )
     })
 }
 
@@ -286,7 +300,10 @@ fn leader_election_disabled(config: &MachineConfig) -> Option<String> {
     };
     let (name, _) = components.iter().find(|(_, component)| off(component))?;
     (config.control_plane_addresses().len() > 1).then(|| {
-        format!("cluster.{name} sets leader-elect to false, but there are several control planes: all instances will be active at once")
+        format!(
+            "cluster.{name} sets leader-elect to false, but there are several control planes: all \
+             instances will be active at once"
+        )
     })
 }
 
@@ -297,7 +314,8 @@ fn etcd_machine_not_listed(config: &MachineConfig) -> Option<String> {
     let own = config.network().static_addresses_if_no_dhcp();
     let found = own.is_none_or(|own| own.iter().any(|ip| listed.contains(ip)));
     (config.role() == Role::Etcd && !found).then(|| {
-        "cluster.etcd.members lists none of this machine's addresses: control planes will not connect to its etcd member"
+        "cluster.etcd.members lists none of this machine's addresses: control planes will not \
+         connect to its etcd member"
             .to_owned()
     })
 }
@@ -309,18 +327,21 @@ pub fn etcd_member_count_warning(count: usize) -> Option<String> {
     match count {
         0 | 1 | 3 | 5 | 7 => None,
         2 => Some(
-            "an etcd cluster of 2 members tolerates no failure and is twice as likely to fail as a single member: use 1 or 3 members"
+            "an etcd cluster of 2 members tolerates no failure and is twice as likely to fail as \
+             a single member: use 1 or 3 members"
                 .to_owned(),
         ),
         count if count.is_multiple_of(2) => Some(format!(
-            "an etcd cluster of {count} members tolerates the loss of only {}, the same as {} members: use {} or {} members",
+            "an etcd cluster of {count} members tolerates the loss of only {}, the same as {} \
+             members: use {} or {} members",
             tolerated_failures(count),
             count - 1,
             count - 1,
             count + 1
         )),
         _ => Some(format!(
-            "an etcd cluster of {count} members is larger than the recommended 7: every write waits for a majority of the members"
+            "an etcd cluster of {count} members is larger than the recommended 7: every write \
+             waits for a majority of the members"
         )),
     }
 }
@@ -333,12 +354,14 @@ fn weak_backup_encryption(config: &MachineConfig) -> Option<String> {
     let is_not_post_quantum = |recipient: &String| !recipient.starts_with(AGE_POST_QUANTUM_PREFIX);
     if recipients.is_empty() {
         Some(
-            "cluster.etcd.backup.s3 has no recipients, so backups are uploaded unencrypted: anyone who can read the bucket can read every Secret in the cluster"
+            "cluster.etcd.backup.s3 has no recipients, so backups are uploaded unencrypted: \
+             anyone who can read the bucket can read every Secret in the cluster"
                 .to_owned(),
         )
     } else {
         recipients.iter().any(is_not_post_quantum).then(|| {
-            "cluster.etcd.backup.s3.recipients has keys that are not post-quantum secure: create new keys with age-keygen -pq"
+            "cluster.etcd.backup.s3.recipients has keys that are not post-quantum secure: create \
+             new keys with age-keygen -pq"
                 .to_owned()
         })
     }

@@ -49,7 +49,8 @@ fn validates_admission_plugin_file_paths_and_pod_security_levels() {
             "line 4 of the admission configuration refers to \"limits.yaml\", which does not exist",
         ),
         (
-            "{name: PodSecurity, configuration: {defaults: {enforce: baseline, enforce-version: latest, warn: restricted, warn-version: v1.33}}}",
+            "{name: PodSecurity, configuration: {defaults: {enforce: baseline, enforce-version: \
+             latest, warn: restricted, warn-version: v1.33}}}",
             "",
         ),
         (
@@ -86,7 +87,8 @@ fn jwt_issuer_requires_an_https_url_audiences_and_claim_mappings() {
             "",
         ),
         (
-            "{issuer: {url: 'https://sso.example', audiences: [k, l], audienceMatchPolicy: MatchAny}, claimMappings: {username: {expression: claims.sub}}}",
+            "{issuer: {url: 'https://sso.example', audiences: [k, l], audienceMatchPolicy: \
+             MatchAny}, claimMappings: {username: {expression: claims.sub}}}",
             "",
         ),
         (
@@ -110,7 +112,8 @@ fn jwt_issuer_requires_an_https_url_audiences_and_claim_mappings() {
             "has no prefix in the claim mapping for username",
         ),
         (
-            "{issuer: {url: 'https://sso.example', audiences: [k]}, claimMappings: {username: {claim: email, prefix: 'a:'}, groups: {claim: groups}}}",
+            "{issuer: {url: 'https://sso.example', audiences: [k]}, claimMappings: {username: \
+             {claim: email, prefix: 'a:'}, groups: {claim: groups}}}",
             "has no prefix in the claim mapping for groups",
         ),
     ] {

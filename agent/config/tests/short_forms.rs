@@ -157,12 +157,14 @@ fn invalid_short_forms_are_rejected_with_the_field_path() {
         (
             "TAINTS",
             "['slow']",
-            "12:22 machine.kubelet.taints[0]: must be a mapping, but is text (write the fields indented on the following lines: key, value, effect)",
+            "12:22 machine.kubelet.taints[0]: must be a mapping, but is text (write the fields \
+             indented on the following lines: key, value, effect)",
         ),
         (
             "TAINTS",
             "['slow:NoShedule']",
-            "taints[0].effect: invalid value \"NoShedule\"; expected one of NoSchedule, PreferNoSchedule, NoExecute (did you mean NoSchedule?)",
+            "taints[0].effect: invalid value \"NoShedule\"; expected one of NoSchedule, \
+             PreferNoSchedule, NoExecute (did you mean NoSchedule?)",
         ),
         (
             "TAINTS",

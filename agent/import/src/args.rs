@@ -164,7 +164,8 @@ pub(super) fn import_non_default_args(
     for InputArg { name, value, item } in args {
         let bare = normalized_list_value(&name, &value);
         if bare.is_some() {
-            let message = "the argument is imported without the spaces around commas, because the component would treat a space as part of a name";
+            let message = "the argument is imported without the spaces around commas, because the \
+                           component would treat a space as part of a name";
             state.record_note(
                 &item.origin,
                 message,
@@ -207,7 +208,8 @@ pub(super) fn import_extra_args_volumes_envs(
         &[],
         "environment variables for individual components are not supported",
         if proxies {
-            "set machine.proxy instead of proxy environment variables; it applies to the whole machine"
+            "set machine.proxy instead of proxy environment variables; it applies to the whole \
+             machine"
         } else {
             "use extraArgs if the component has a flag equivalent to the environment variable"
         },

@@ -125,7 +125,8 @@ pub(super) fn set_endpoint_if_unset(
         }
         Some(_) => state.record_skipped(
             &origin,
-            "differs from the cluster's controlPlaneEndpoint, which machines use to reach the Kubernetes API",
+            "differs from the cluster's controlPlaneEndpoint, which machines use to reach the \
+             Kubernetes API",
             "use the same control plane endpoint in all kubeadm documents, or pass --endpoint",
         ),
     }
@@ -183,7 +184,8 @@ fn import_image_repository(
     match item {
         Some(item) if default && options.image.is_none() => state.record_skipped(
             &item.origin,
-            "is kubeadm's default registry; machines run the Kubernetes components from their OS image instead",
+            "is kubeadm's default registry; machines run the Kubernetes components from their OS \
+             image instead",
             "pass --image to pull the components from a registry",
         ),
         item => {
@@ -357,7 +359,8 @@ fn skip_certificate_settings(section: &mut InputSection, state: &mut ImportState
         state.skip_unless_default(
             section.take(name),
             &defaults,
-            "certificates are always valid for one year and are renewed automatically; CAs are valid for ten years",
+            "certificates are always valid for one year and are renewed automatically; CAs are \
+             valid for ten years",
             "remove this setting",
         );
     }

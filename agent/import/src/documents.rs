@@ -233,8 +233,11 @@ fn classify_document(
         && kind != ForeignDocumentKind::KubernetesConfig
     {
         if embeds_kubeadm_config(&node) {
-            error.hint =
-                Some("save the kubeadm config from the cloud-init write_files entry as a file, and import that file".to_owned());
+            error.hint = Some(
+                "save the kubeadm config from the cloud-init write_files entry as a file, and \
+                 import that file"
+                    .to_owned(),
+            );
         }
         return if kind == ForeignDocumentKind::KubernetesObject {
             documents.1.push((whole, error))

@@ -62,14 +62,16 @@ pub(super) fn import_etcd(section: &mut InputSection, state: &mut ImportState) {
         state.skip_unless_default(
             section.take("httpEndpoints"),
             &[],
-            "the HTTP endpoints of the external etcd are not imported: machines connect to etcd only over TLS",
+            "the HTTP endpoints of the external etcd are not imported: machines connect to etcd \
+             only over TLS",
             "use the etcd endpoints that require a client certificate",
         );
         for name in ["caFile", "certFile", "keyFile"] {
             state.skip_unless_default(
                 section.take(name),
                 &[],
-                "refers to a file on the original machine; its content belongs in externalEtcd of the ClusterSecrets",
+                "refers to a file on the original machine; its content belongs in externalEtcd of \
+                 the ClusterSecrets",
                 "machinectl gen secrets --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
             );
         }

@@ -183,6 +183,7 @@ fn skip_join_config(join_config: &InputValue, state: &mut ImportState) {
     state.record_skipped(
         &join_config.origin,
         "the document is for machines that join, but the imported machine is the cluster's first",
-        "import the file again for each joining machine, into the same directory and with --hostname",
+        "import the file again for each joining machine, into the same directory and with \
+         --hostname",
     );
 }

@@ -200,7 +200,9 @@ impl InputSection {
             };
             let instead = match suggestion {
                 Some(suggestion) => format!("did you mean {suggestion}?"),
-                None => "the importer does not know this field; set the equivalent MachineConfig field manually".to_owned(),
+                None => "the importer does not know this field; set the equivalent MachineConfig \
+                         field manually"
+                    .to_owned(),
             };
             state.record_skipped(&item.origin, state.unknown_field_message, instead);
         }

@@ -121,7 +121,8 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
             "no action is needed: systemd-resolved's resolv.conf lists the same DNS servers";
         return state.record_skipped(
             &item.origin,
-            "kubelet's /etc/resolv.conf is replaced by the machine's /run/systemd/resolve/resolv.conf",
+            "kubelet's /etc/resolv.conf is replaced by the machine's \
+             /run/systemd/resolve/resolv.conf",
             instead,
         );
     }
@@ -144,8 +145,12 @@ fn import_field(field_name: &str, item: InputValue, to: &DocumentPath, state: &m
         {
             state.record_skipped(
                 &item.origin,
-                "this value counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
-                format!("set {field_name} in machine.kubelet.extraConfig to use a different shutdown grace period"),
+                "this value counts as unset for kubelet, so pods get the agent's default grace \
+                 period at shutdown",
+                format!(
+                    "set {field_name} in machine.kubelet.extraConfig to use a different shutdown \
+                     grace period"
+                ),
             );
         }
         return;
@@ -274,7 +279,8 @@ fn import_node_ip(arg: &InputArg, state: &mut ImportState) -> bool {
         if ip.is_unspecified() {
             state.record_skipped(
                 origin,
-                "node-ip is an unspecified address; the machine detects its node address automatically",
+                "node-ip is an unspecified address; the machine detects its node address \
+                 automatically",
                 "if the machine has several addresses, select one with machine.nodeAddress.subnets",
             );
         } else if index == 0 {

@@ -186,8 +186,10 @@ pub fn import_kubeadm(
     if state.joins && !parsed.has(documents::KUBELET_KIND) {
         state.record_skipped(
             &ValueOrigin::Implicit(documents::KUBELET_KIND),
-            "is missing from the input, so kubelet keeps its defaults; kubeadm join would read this document from the cluster",
-            "add the KubeletConfiguration from the ConfigMap kubelet-config in kube-system (kubelet-config-1.x before 1.24)",
+            "is missing from the input, so kubelet keeps its defaults; kubeadm join would read \
+             this document from the cluster",
+            "add the KubeletConfiguration from the ConfigMap kubelet-config in kube-system \
+             (kubelet-config-1.x before 1.24)",
         );
     }
     kubelet::import_kubelet_config(parsed.take(documents::KUBELET_KIND), &mut state);

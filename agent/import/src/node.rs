@@ -94,11 +94,13 @@ pub(super) fn import_role_and_node_settings(
             cluster::set_endpoint_if_unset(text, origin, state);
         }
         if is_other_machine && let Some(origin) = state.draft.remove_field(&node) {
-            let why = "this node IP is the address of the cluster's first machine, not of the imported machine";
+            let why = "this node IP is the address of the cluster's first machine, not of the \
+                       imported machine";
             state.record_skipped(
                 &origin,
                 why,
-                "if the imported machine has several addresses, select one with machine.kubelet.nodeIP",
+                "if the imported machine has several addresses, select one with \
+                 machine.kubelet.nodeIP",
             );
         }
         for token in state.expect_list(section.take("bootstrapTokens")) {
@@ -126,7 +128,8 @@ pub(super) fn import_role_and_node_settings(
         state.skip_unless_default(
             section.take("caCertPath"),
             &["/etc/kubernetes/pki/ca.crt"],
-            "a custom CA certificate path is not imported: the cluster's CA certificate comes from ClusterSecrets",
+            "a custom CA certificate path is not imported: the cluster's CA certificate comes \
+             from ClusterSecrets",
             "remove this setting",
         );
     });
@@ -187,7 +190,8 @@ fn import_common_fields(
     state.skip_unless_default(
         dry_run,
         &["false"],
-        "is not imported from the kubeadm config: a dry run is a command line option, not a config setting",
+        "is not imported from the kubeadm config: a dry run is a command line option, not a \
+         config setting",
         "use machinectl apply-config --dry-run",
     );
     let timeouts = section.take("timeouts");
@@ -250,7 +254,8 @@ fn import_node_registration(
     state.skip_unless_default(
         section.take("ignorePreflightErrors"),
         &[],
-        "there are no preflight checks to ignore: the agent waits for missing prerequisites, and machinectl health reports them",
+        "there are no preflight checks to ignore: the agent waits for missing prerequisites, and \
+         machinectl health reports them",
         "remove this setting",
     );
     state.skip_unless_default(
@@ -262,7 +267,8 @@ fn import_node_registration(
     state.skip_unless_default(
         section.take("imagePullSerial"),
         &["true"],
-        "is not imported from the kubeadm config: kubelet pulls the images, with no separate pre-pull step",
+        "is not imported from the kubeadm config: kubelet pulls the images, with no separate \
+         pre-pull step",
         "use serializeImagePulls in machine.kubelet.extraConfig",
     );
 }
@@ -279,7 +285,8 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
                 state.record_note(
                     &address.origin,
                     PLACEHOLDER_MESSAGE,
-                    "replace the placeholder advertiseAddress with the machine's address, and import again",
+                    "replace the placeholder advertiseAddress with the machine's address, and \
+                     import again",
                 );
             }
             if first && state.endpoint.is_none() {
@@ -292,7 +299,8 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
                 Some(node_ip) if node_ip == text => {}
                 Some(_) => state.record_skipped(
                     &address.origin,
-                    "advertiseAddress differs from kubelet's node-ip; the API server is always advertised at the node's address",
+                    "advertiseAddress differs from kubelet's node-ip; the API server is always \
+                     advertised at the node's address",
                     "use the same address for advertiseAddress and node-ip",
                 ),
             }
@@ -301,7 +309,8 @@ fn import_local_endpoint(item: Option<InputValue>, first: bool, state: &mut Impo
             section.take("bindPort"),
             &["6443"],
             "the API server always listens on port 6443",
-            "point your load balancer at port 6443; the control plane endpoint can use another port",
+            "point your load balancer at port 6443; the control plane endpoint can use another \
+             port",
         );
     });
 }
@@ -325,7 +334,8 @@ fn import_discovery(section: &mut InputSection, state: &mut ImportState) {
         state.skip_unless_default(
             unsafely,
             &["false"],
-            "CA verification cannot be skipped: machines always verify the API server against the CA in their secrets",
+            "CA verification cannot be skipped: machines always verify the API server against the \
+             CA in their secrets",
             "remove this setting",
         );
     });

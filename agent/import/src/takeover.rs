@@ -165,12 +165,17 @@ fn supported_version(text: &str) -> Result<KubernetesVersion, ValueError> {
     let oldest = KubernetesVersion::OLDEST_SUPPORTED_MINOR;
     let release = text.split(['-', '+']).next().unwrap_or(text);
     let version = release.parse::<KubernetesVersion>().ok();
-    version.filter(|version| version.is_at_least_minor(oldest)).ok_or_else(|| {
-        ValueError::new(format!("Kubernetes {text} is not supported in a takeover")).with_hint(format!(
-            "the cluster must run v1.{oldest} to v1.{}; upgrade an older cluster with its own tools first",
-            KubernetesVersion::NEWEST_MINOR
-        ))
-    })
+    version
+        .filter(|version| version.is_at_least_minor(oldest))
+        .ok_or_else(|| {
+            ValueError::new(format!("Kubernetes {text} is not supported in a takeover")).with_hint(
+                format!(
+                    "the cluster must run v1.{oldest} to v1.{}; upgrade an older cluster with its \
+                     own tools first",
+                    KubernetesVersion::NEWEST_MINOR
+                ),
+            )
+        })
 }
 
 fn old_machines(live: &LiveCluster, state: &mut ImportState) -> Vec<Value> {

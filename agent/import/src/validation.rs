@@ -263,8 +263,10 @@ fn placeholder_error(entry: &DraftEntry) -> Option<ValueError> {
     let text = entry.value.as_str()?;
     let marked = text.contains("${") || text.contains("{{");
     marked.then(|| {
-        ValueError::new("looks like an unfilled template placeholder")
-            .with_hint("fill in the file's placeholders before importing it, with its template tool or envsubst")
+        ValueError::new("looks like an unfilled template placeholder").with_hint(
+            "fill in the file's placeholders before importing it, with its template tool or \
+             envsubst",
+        )
     })
 }
 

@@ -31,7 +31,9 @@ const EXISTING_PATHS: [&str; 7] = [
 /// Existing host directories in which a file can be created.
 const WRITABLE_DIRS: [&str; 3] = ["/var/lib", "/var/log", "/var/tmp"];
 
-pub(super) const MISSING_HOST_PATH_HINT: &str = "host files are not copied to the new machine: remove this entry, or use pathType DirectoryOrCreate if the component writes there";
+pub(super) const MISSING_HOST_PATH_HINT: &str = "host files are not copied to the new machine: \
+                                                 remove this entry, or use pathType \
+                                                 DirectoryOrCreate if the component writes there";
 
 const TRUSTED_CAS_HINT: &str = "add your own CA certificates to machine.trustedCAs";
 
@@ -64,8 +66,15 @@ impl ComponentVolumes {
             let reader = skipped.iter().find(|(_, value)| inside(value));
             let reader = reader.filter(|_| !args.iter().any(|arg| inside(&arg.value)));
             if let Some((name, _)) = reader {
-                let why = format!("is a volume that is mounted only for the argument --{name}, which was not imported");
-                state.record_skipped(origin, &why, "remove this extra volume together with the argument that uses it");
+                let why = format!(
+                    "is a volume that is mounted only for the argument --{name}, which was not \
+                     imported"
+                );
+                state.record_skipped(
+                    origin,
+                    &why,
+                    "remove this extra volume together with the argument that uses it",
+                );
             }
             reader.is_none()
         });

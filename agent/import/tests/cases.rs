@@ -331,7 +331,10 @@ fn talos_device_selector_imports_exact_mac_or_physical_but_rejects_a_mac_wildcar
     let interfaces = |selector: &str, rest: &str| {
         talos_input("", "").replace(
             "network: {hostname: cp1}",
-            &format!("network: {{hostname: cp1, interfaces: [{{deviceSelector: {{{selector}}}, {rest}}}]}}"),
+            &format!(
+                "network: {{hostname: cp1, interfaces: [{{deviceSelector: {{{selector}}}, \
+                 {rest}}}]}}"
+            ),
         )
     };
     let fixed = "addresses: [10.5.0.11/24], routes: [{gateway: 10.5.0.1}]";
@@ -460,7 +463,8 @@ fn talos_import_keeps_volumes_and_kubeprism_but_reports_time_and_disk_type_setti
 fn imported_talos_worker_inherits_the_existing_cluster_settings() {
     let first = talos_input("", "  proxy: {disabled: true}\n").replace(
         "network: {hostname: cp1}",
-        "network: {hostname: cp1, interfaces: [{interface: eth0, dhcp: true, vip: {ip: 10.5.0.11}}]}",
+        "network: {hostname: cp1, interfaces: [{interface: eth0, dhcp: true, vip: {ip: \
+         10.5.0.11}}]}",
     );
     let (first, _, text) = import_ok(import_talos, &first);
     let options = ImportOptions {

@@ -165,7 +165,8 @@ fn field_in_the_wrong_kubeadm_document_is_ignored_and_report_names_the_right_doc
     .replace("\n---", "\ncontrolPlaneEndpoint: other.example\n---");
     let (config, report) = import_ok(&text, &newest_version_options());
     assert!(config.contains("api.example:6443"), "{config}");
-    let place = "InitConfiguration.controlPlaneEndpoint: is a field of ClusterConfiguration, and kubeadm ignores it at this position (move the field to that document)";
+    let place = "InitConfiguration.controlPlaneEndpoint: is a field of ClusterConfiguration, and \
+                 kubeadm ignores it at this position (move the field to that document)";
     assert!(report.contains(place), "{report}");
     assert!(
         report.contains("ClusterConfiguration.nodeRegistration: is a field of InitConfiguration"),
@@ -313,7 +314,8 @@ fn unindented_kubeadm_field_is_reported_with_its_correct_parent() {
         "{config}"
     );
     for place in [
-        "ClusterConfiguration.podSubnet: is a field of networking, and kubeadm ignores it at this position (indent the misplaced kubeadm field",
+        "ClusterConfiguration.podSubnet: is a field of networking, and kubeadm ignores it at this \
+         position (indent the misplaced kubeadm field",
         "InitConfiguration.advertiseAddress: is a field of localAPIEndpoint",
     ] {
         assert!(report.contains(place), "{report}");
@@ -334,7 +336,10 @@ fn read_only_extra_volume_is_dropped_under_etc_or_var_lib_but_kept_under_run() {
         );
         assert!(!config.contains("extraVolumes"), "{config}");
         assert!(
-            report.contains("extraVolumes[0]: mounts a file or directory that exists only on the original machine"),
+            report.contains(
+                "extraVolumes[0]: mounts a file or directory that exists only on the original \
+                 machine"
+            ),
             "{report}"
         );
     }

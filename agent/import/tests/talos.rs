@@ -629,7 +629,8 @@ fn tpm_encryption_is_imported_and_other_key_types_are_explained() {
     );
     let legacy = control_plane_with("").replace(
         "{type: controlplane}",
-        "{type: controlplane, systemDiskEncryption: {state: {provider: luks2, keys: [{slot: 0, tpm: {}}]}}}",
+        "{type: controlplane, systemDiskEncryption: {state: {provider: luks2, keys: [{slot: 0, \
+         tpm: {}}]}}}",
     );
     assert_imports(&[&legacy], &["unlock: tpm"], &[], &["not a stolen machine"]);
 

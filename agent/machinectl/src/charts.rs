@@ -50,8 +50,12 @@ impl ChartRenderer {
     ) -> Result<Chart, ValueError> {
         let previous = stored.and_then(Chart::decode);
         if stored.is_some() && previous.is_none() && regenerate != Regenerate::Everything {
-            return Err(ValueError::new("the chart's record in the control planes' configs is damaged").with_hint(format!(
-                "restore an earlier config with machinectl config rollback, or replace the chart's generated passwords and certificates with --regenerate-chart-secrets {}",
+            return Err(ValueError::new(
+                "the chart's record in the control planes' configs is damaged",
+            )
+            .with_hint(format!(
+                "restore an earlier config with machinectl config rollback, or replace the \
+                 chart's generated passwords and certificates with --regenerate-chart-secrets {}",
                 entry.name
             )));
         }
@@ -59,8 +63,14 @@ impl ChartRenderer {
         let content = match previous.as_ref().map(|chart| &chart.content) {
             Some(old) if released && stored.is_some_and(|record| record.released) => old.clone(),
             Some(old) if old.namespace != entry.namespace => {
-                return Err(ValueError::new(format!("the chart is installed in namespace {}, and cannot move", old.namespace))
-                    .with_hint("restore the namespace, or first delete the chart's objects with state: removed"));
+                return Err(ValueError::new(format!(
+                    "the chart is installed in namespace {}, and cannot move",
+                    old.namespace
+                ))
+                .with_hint(
+                    "restore the namespace, or first delete the chart's objects with state: \
+                     removed",
+                ));
             }
             old => self.render_content(entry, old, regenerate)?,
         };

@@ -221,7 +221,10 @@ fn name_conflict(name: &str) -> Failure {
     Failure::usage(format!(
         "the kubeconfig already has an entry named {name} that belongs to another cluster"
     ))
-    .with_next_step("pass --force to replace the existing kubeconfig entry, or -o FILE to write a separate kubeconfig file")
+    .with_next_step(
+        "pass --force to replace the existing kubeconfig entry, or -o FILE to write a separate \
+         kubeconfig file",
+    )
 }
 
 #[cfg(test)]

@@ -29,9 +29,12 @@ const IDENTITY_VARIABLES: [&str; 2] = ["MACHINECTL_IDENTITY", "SOPS_AGE_KEY_FILE
 /// The size limit for a stored file. Encryption makes a file at the config limit of 1 MiB larger.
 const MAX_STORED_BYTES: usize = 4 * 1024 * 1024;
 
-const SECRETS_FILE_HINT: &str = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
+const SECRETS_FILE_HINT: &str = "specify the cluster's secrets file, which `gen config` writes \
+                                 next to the configs: --secrets FOLDER/secrets.yaml";
 
-const CLEAR_FIELDS_HINT: &str = "decrypt the file, and encrypt it again with a SOPS rule that selects every field (no encrypted_regex); if the file was committed or shared, treat these secrets as leaked";
+const CLEAR_FIELDS_HINT: &str = "decrypt the file, and encrypt it again with a SOPS rule that \
+                                 selects every field (no encrypted_regex); if the file was \
+                                 committed or shared, treat these secrets as leaked";
 
 /// The keys with which a command decrypts and encrypts a secrets file.
 #[derive(clap::Args, Debug, Clone, Default)]
@@ -149,7 +152,8 @@ fn warn_if_named_as_encrypted(path: &Path, clear_text: &[u8]) {
             .any(|part| matches!(part, "sops" | "enc" | "age"))
     {
         crate::tell!(
-            "warning: {} is in clear text, although its name marks it as encrypted\n  next: before you commit, encrypt the file and delete its clear-text .oldN backups",
+            "warning: {} is in clear text, although its name marks it as encrypted\n  next: \
+             before you commit, encrypt the file and delete its clear-text .oldN backups",
             path.display()
         );
     }
@@ -230,7 +234,8 @@ impl SecretsFile {
                 let clear = clear_fields::find(&stored, &decrypted);
                 if !clear.is_empty() {
                     return Err(Failure::refused(format!(
-                        "cannot write new secrets: the SOPS settings of {} would leave these fields in clear text: {}",
+                        "cannot write new secrets: the SOPS settings of {} would leave these \
+                         fields in clear text: {}",
                         path.display(),
                         clear.join(", ")
                     ))

@@ -345,8 +345,10 @@ fn timeout_failure(target: &Target, timeout: Duration, last: Option<StatusRespon
             }
         }
     }
-    Failure::unreachable(message)
-        .with_next_step("the machine keeps trying to apply its config and become ready; find the cause with: machinectl health")
+    Failure::unreachable(message).with_next_step(
+        "the machine keeps trying to apply its config and become ready; find the cause with: \
+         machinectl health",
+    )
 }
 
 #[cfg(test)]

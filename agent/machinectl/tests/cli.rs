@@ -248,9 +248,12 @@ fn gen_secrets_and_gen_config_refuse_to_overwrite_files_without_force() {
 #[test]
 fn invalid_config_is_rejected_with_every_problem_and_its_position() {
     let home = home();
-    std::fs::write(home.path().join("bad.yaml"),
-        "apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  rolle: worker\n  hostname: A_b\n")
-        .unwrap();
+    std::fs::write(
+        home.path().join("bad.yaml"),
+        "apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  rolle: worker\n  hostname: \
+         A_b\n",
+    )
+    .unwrap();
     let (code, _, err) = run(&home, &["validate", "bad.yaml"]);
     assert_eq!(code, 3, "{err}");
     assert!(

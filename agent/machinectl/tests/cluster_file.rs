@@ -360,7 +360,8 @@ fn diff_sends_nothing_to_machines_without_a_config_and_reports_them_as_json() {
     );
     assert_eq!(
         keys(&diff["machines"][0]),
-        "name role state status error generation version kubernetes healthy configDiffers changes secretsChange drift extensionsToSend needsReboot notApplied erases restarts"
+        "name role state status error generation version kubernetes healthy configDiffers changes \
+         secretsChange drift extensionsToSend needsReboot notApplied erases restarts"
     );
 
     let out = repo

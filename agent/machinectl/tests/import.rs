@@ -326,7 +326,8 @@ fn later_imports_reuse_the_endpoint_and_secrets_of_the_existing_cluster_director
         let (_, stderr) = run_ok(&home, &next);
         assert!(
             stderr.contains(
-                "JoinConfiguration: the document is for a control plane, but the imported machine is a worker"
+                "JoinConfiguration: the document is for a control plane, but the imported machine \
+                 is a worker"
             ),
             "{stderr}"
         );

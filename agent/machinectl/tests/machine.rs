@@ -565,7 +565,8 @@ fn etcd_health_alarms_defrag_leave_backups_and_recover_print_results_and_refusal
     assert!(
         exit == 0
             && out.contains(
-                "(operation leave-7); the machine stays out of etcd until you run: machinectl etcd join"
+                "(operation leave-7); the machine stays out of etcd until you run: machinectl \
+                 etcd join"
             ),
         "{out}"
     );

@@ -89,7 +89,8 @@ pub fn find_clock_problem(evidence: &ClockCheckInputs) -> Option<String> {
         if evidence.now_ms > until_ms {
             let end = format_date(until_ms);
             return Some(format!(
-                "the system clock reads {today}, but the cluster's machine CA expired on {end}: either the clock is ahead or the CA must be replaced"
+                "the system clock reads {today}, but the cluster's machine CA expired on {end}: \
+                 either the clock is ahead or the CA must be replaced"
             ));
         }
     }
@@ -107,7 +108,8 @@ pub fn find_clock_problem(evidence: &ClockCheckInputs) -> Option<String> {
         newest.and_then(|n| Some((n, n.conflicting_client_ms(evidence.now_ms)?)))
     {
         return Some(format!(
-            "the system clock reads {today}; it read {} when the stored config was accepted, while the client's clock read {}: one of the two clocks is wrong",
+            "the system clock reads {today}; it read {} when the stored config was accepted, \
+             while the client's clock read {}: one of the two clocks is wrong",
             format_date(newest.machine_ms),
             format_date(client_ms)
         ));

@@ -182,7 +182,8 @@ async fn run_configured(startup: StartupState, stop: CancellationToken) -> anyho
         .chain(not_wiped::disks_not_wiped_condition());
     board.set_conditions(ConditionSource::Boot, boot_conditions.collect());
     if let Some(version) = trial::version_kept_without_health_checks() {
-        let message = "the new OS version was kept without health checks, because the boot loader could not count the boot attempt; check that the boot partition is writable";
+        let message = "the new OS version was kept without health checks, because the boot loader \
+                       could not count the boot attempt; check that the boot partition is writable";
         board.emit_event("upgrade", format!("version {version}"), message);
     }
     let wake = WakeSignal::default();
@@ -384,9 +385,11 @@ fn report_damaged_ledger(ledger: &Ledger, board: &StatusBoard) {
         "this machine was configured, but none of its {} stored config generations is usable: {first}",
         unreadable.len()
     );
-    let condition = Condition::new(ConditionKind::StateUnreadable, "ledger", message).with_next_step(
-        "boot the OS version that stored the configs, or enrol this machine again with the same config; the damaged files are kept",
-    );
+    let condition = Condition::new(ConditionKind::StateUnreadable, "ledger", message)
+        .with_next_step(
+            "boot the OS version that stored the configs, or enrol this machine again with the \
+             same config; the damaged files are kept",
+        );
     board.set_conditions(ConditionSource::Boot, vec![condition]);
 }
 

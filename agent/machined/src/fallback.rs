@@ -84,7 +84,8 @@ impl CrashingSettingsFallback {
                 None => "without extra settings".to_owned(),
             };
             let message = format!(
-                "the component crashed repeatedly with the extra settings of config generation {number}, so the agent configures the component {fallback}"
+                "the component crashed repeatedly with the extra settings of config generation \
+                 {number}, so the agent configures the component {fallback}"
             );
             let next = format!(
                 "correct the extra settings in {} and apply the config to try again",

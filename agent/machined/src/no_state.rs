@@ -85,7 +85,8 @@ fn first_missing_mount(mounts: &str) -> (&'static str, &'static str) {
 
 fn mount_failure_condition(mount_point: &str, log: Vec<String>) -> Condition {
     let message = "the state or etcd partition cannot be mounted, so the agent does not start";
-    let next_step = "attach the disk that the machine was installed on; if the file system is damaged beyond repair, wipe the partition, reboot and enrol the machine again";
+    let next_step = "attach the disk that the machine was installed on; if the file system is \
+                     damaged beyond repair, wipe the partition, reboot and enrol the machine again";
     let skip = log.len().saturating_sub(QUOTED_LOG_LINES);
     let log = log.iter().skip(skip);
     Condition {

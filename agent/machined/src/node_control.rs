@@ -109,15 +109,14 @@ impl SystemdServiceControl for RealNodeControl {
         async move {
             if !MANAGED_SERVICES.contains(&service.as_str()) {
                 let known = MANAGED_SERVICES.join(", ");
-                bail!(
-                    "cannot restart {service}: the managed services are {known}"
-                );
+                bail!("cannot restart {service}: the managed services are {known}");
             }
             let entry = self.ledger.active_config();
             let node = entry.is_none_or(|entry| entry.bundle.config.role().is_kubernetes_node());
             if !node && KUBERNETES_SERVICES.contains(&service.as_str()) {
                 bail!(
-                    "cannot restart {service}: a machine with role etcd runs no Kubernetes components"
+                    "cannot restart {service}: a machine with role etcd runs no Kubernetes \
+                     components"
                 );
             }
             if service == ETCD_UNIT {

@@ -257,13 +257,19 @@ impl ReadyzOptions {
             let value = lines.find(|(key, _)| *key == name);
             let value = value.map(|(_, value)| value.trim_matches('"').to_owned());
             let value = value.or_else(|| std::env::var(name).ok());
-            value.with_context(|| format!("cannot configure the API server readiness check: {name} is set neither in its settings file nor in the environment"))
+            value.with_context(|| {
+                format!(
+                    "cannot configure the API server readiness check: {name} is set neither in \
+                     its settings file nor in the environment"
+                )
+            })
         };
         let milliseconds = |name: &str| -> anyhow::Result<Duration> {
             let text = setting(name)?;
             let number = text.parse().with_context(|| {
                 format!(
-                    "cannot configure the API server readiness check: {name} is {text:?}, which is not a number of milliseconds"
+                    "cannot configure the API server readiness check: {name} is {text:?}, which \
+                     is not a number of milliseconds"
                 )
             })?;
             Ok(Duration::from_millis(number))
@@ -271,7 +277,10 @@ impl ReadyzOptions {
         let server = setting("READYZ_SERVER")?;
         Ok(Self {
             server: server.parse().with_context(|| {
-                format!("cannot configure the API server readiness check: READYZ_SERVER is {server:?}, not address:port")
+                format!(
+                    "cannot configure the API server readiness check: READYZ_SERVER is \
+                     {server:?}, not address:port"
+                )
             })?,
             interval: milliseconds("READYZ_INTERVAL_MILLISECONDS")?,
             timeout: milliseconds("READYZ_PATIENCE_MILLISECONDS")?,

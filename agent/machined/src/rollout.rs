@@ -215,7 +215,10 @@ impl RolloutController {
                     self.board.emit_event(
                         "upgrade",
                         "rollout",
-                        format!("{name} took over as rollout leader, because {old_leader} stopped responding"),
+                        format!(
+                            "{name} took over as rollout leader, because {old_leader} stopped \
+                             responding"
+                        ),
                     );
                     self.wake.wake();
                 })

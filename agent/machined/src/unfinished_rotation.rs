@@ -23,9 +23,11 @@ fn condition(scope: RotationScope, rotation: &ScopeRotation) -> Condition {
         return condition;
     }
     condition.with_next_step(if rotation.approval.up_to == RotationPass::Forget {
-        "unless machinectl rollout status shows that the rotation is running, continue with machinectl rotate finish --now"
+        "unless machinectl rollout status shows that the rotation is running, continue with \
+         machinectl rotate finish --now"
     } else {
-        "unless machinectl rollout status shows that the rotation is running, continue with machinectl rotate start"
+        "unless machinectl rollout status shows that the rotation is running, continue with \
+         machinectl rotate start"
     })
 }
 

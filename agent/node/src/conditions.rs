@@ -221,7 +221,9 @@ impl ConditionKind {
     pub const fn default_next_step(self) -> &'static str {
         match self {
             Self::DiskFull => {
-                "free up disk space: find the cause with machinectl host usage, then delete the pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd defrag"
+                "free up disk space: find the cause with machinectl host usage, then delete the \
+                 pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd \
+                 defrag"
             }
             Self::DiskReadOnly => {
                 "the file system is read-only because the disk is damaged: check machinectl dmesg, then replace the disk"
@@ -260,7 +262,8 @@ impl ConditionKind {
                 "give etcd a dedicated disk: add a volume at /var/lib/etcd to machine.volumes"
             }
             Self::EndpointUnreachable => {
-                "check which host has the unreachable control plane endpoint's address; if the cluster moved, correct cluster.controlPlaneEndpoint on every machine"
+                "check which host has the unreachable control plane endpoint's address; if the \
+                 cluster moved, correct cluster.controlPlaneEndpoint on every machine"
             }
             Self::SecretsMissing => "apply the config again, together with its secrets",
             Self::SecretsLocked => {
@@ -278,7 +281,8 @@ impl ConditionKind {
                 "set cluster.kubernetesVersion to the image's Kubernetes version, and apply the config"
             }
             Self::KernelRefused => {
-                "all other settings are in effect; correct the rejected kernel or hardware setting in the config's machine section, and apply the config"
+                "all other settings are in effect; correct the rejected kernel or hardware setting \
+                 in the config's machine section, and apply the config"
             }
             Self::VolumeMissing => {
                 "correct machine.volumes or fix the disk; then run machinectl service restart machined-volumes"
@@ -298,13 +302,17 @@ impl ConditionKind {
             Self::RaidDegraded => "replace the failed disk; machinectl raid status lists the disks",
             Self::RaidReadErrors => "run machinectl raid scrub; if errors recur, replace the disk",
             Self::RaidRecordFailed => {
-                "remove any failed disk, then reboot, which lets the firmware reclaim its variable storage; if the problem persists, delete unused boot entries in the firmware's setup"
+                "remove any failed disk, then reboot, which lets the firmware reclaim its variable \
+                 storage; if the problem persists, delete unused boot entries in the firmware's \
+                 setup"
             }
             Self::RecoveryKeyUsed => {
-                "unless disk-key-failed is reported too, the TPM has been enrolled again; if you did not clear or replace the TPM, find out who did; a reboot ends this condition"
+                "unless disk-key-failed is reported too, the TPM has been enrolled again; if you \
+                 did not clear or replace the TPM, find out who did; a reboot ends this condition"
             }
             Self::DiskKeyFailed => {
-                "do not reboot without console access; check the TPM in the firmware's settings and any Tang servers, and see machinectl logs machined-disk-keys"
+                "do not reboot without console access; check the TPM in the firmware's settings \
+                 and any Tang servers, and see machinectl logs machined-disk-keys"
             }
             Self::TangServerFailed => {
                 "check that the Tang server runs, and that machine.encryption.servers has the thumbprint that tang-show-keys prints there"
@@ -325,7 +333,8 @@ impl ConditionKind {
                 "the machine fetches the file if a control plane has it; otherwise send it with machinectl extension push FILE"
             }
             Self::ExtensionFailed => {
-                "see machinectl logs machined-extensions and machinectl dmesg; if the machine lacks the hardware, remove the name from machine.extensions"
+                "see machinectl logs machined-extensions and machinectl dmesg; if the machine \
+                 lacks the hardware, remove the name from machine.extensions"
             }
             Self::ExtensionRefused => {
                 "see machinectl logs machined-extensions --boot=-1; send a corrected build, or change machine.extensions"
@@ -334,10 +343,12 @@ impl ConditionKind {
                 "set cluster.networkAddon.tunnel to wireguard on every machine, and allow UDP port 51820 between the nodes"
             }
             Self::PodNetworkConflict => {
-                "if one of the Nodes no longer has a machine, remove it with kubectl delete node; otherwise run machinectl reset on the newer machine, and join it again"
+                "if one of the Nodes no longer has a machine, remove it with kubectl delete node; \
+                 otherwise run machinectl reset on the newer machine, and join it again"
             }
             Self::TunnelPeerUnencrypted => {
-                "set cluster.networkAddon.tunnel to the same value on every machine; if it is the same, check both machines with machinectl status"
+                "set cluster.networkAddon.tunnel to the same value on every machine; if it is the \
+                 same, check both machines with machinectl status"
             }
             Self::TunnelNoHandshake => {
                 "check that the other nodes are running, and that UDP port 51820 is open between the node IPs; see machinectl host network"

@@ -109,7 +109,8 @@ pub enum LedgerError {
     KeyRotation(#[from] KeyRotationError),
     /// The machine cannot know which CAs it may trust.
     #[error(
-        "cannot read the state of the CA rotation ({why}); the agent signs and trusts nothing, because the CAs in its configs may be retired: reinstall this machine"
+        "cannot read the state of the CA rotation ({why}); the agent signs and trusts nothing, \
+         because the CAs in its configs may be retired: reinstall this machine"
     )]
     KeyRotationUnreadable { why: String },
 }

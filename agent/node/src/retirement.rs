@@ -79,7 +79,11 @@ impl RetiringMachine {
             .takeover()
             .and_then(|takeover| takeover.machine(name));
         let machine = listed.cloned().ok_or_else(|| {
-            refused(name, "this control plane's cluster.takeover does not list the machine; run machinectl apply first")
+            refused(
+                name,
+                "this control plane's cluster.takeover does not list the machine; run machinectl \
+                 apply first",
+            )
         })?;
         let nodes = client.get::<ObjectList<NodeObject>>(NODES_PATH).await?;
         Ok(Self {

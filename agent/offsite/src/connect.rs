@@ -110,7 +110,10 @@ impl S3Connector {
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
         Ok(Box::new(stream.with_context(|| {
-            format!("TLS handshake with the S3 storage or proxy {host} failed (to trust a private CA, add it to machine.trustedCAs)")
+            format!(
+                "TLS handshake with the S3 storage or proxy {host} failed (to trust a private CA, \
+                 add it to machine.trustedCAs)"
+            )
         })?))
     }
 

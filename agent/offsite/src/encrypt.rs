@@ -96,7 +96,8 @@ impl UploadPartReader {
 
 #[expect(
     deprecated,
-    reason = "age deprecates X25519 recipients because they are not post-quantum, but most users still have them; config validation warns about them"
+    reason = "age deprecates X25519 recipients because they are not post-quantum, but most users \
+              still have them; config validation warns about them"
 )]
 fn parse_recipient(text: &str) -> anyhow::Result<Box<dyn Recipient>> {
     if let Ok(key) = text.parse::<age::x25519::Recipient>() {

@@ -50,8 +50,14 @@ impl ReleasePublicKeys {
                 .strip_prefix(&ED25519_SPKI_PREFIX)
                 .filter(|key| key.len() == 32);
             keys.push(
-                key.ok_or_else(|| pem_error("only Ed25519 public keys can verify releases, and this key is of another type".to_owned()))?
-                    .to_vec(),
+                key.ok_or_else(|| {
+                    pem_error(
+                        "only Ed25519 public keys can verify releases, and this key is of another \
+                         type"
+                            .to_owned(),
+                    )
+                })?
+                .to_vec(),
             );
         }
         if keys.is_empty() {

@@ -153,7 +153,8 @@ fn report(seed: u64) -> String {
     let violation = violation.expect("the shrunk schedule still fails");
     let trace: String = trace.iter().map(|line| format!("{line}\n")).collect();
     format!(
-        "seed {seed}: {}: {}\n{minimal}trace:\n{trace}to reproduce: SIM_SEED={seed} cargo nextest run -p machine-plan --test sim --no-capture\n",
+        "seed {seed}: {}: {}\n{minimal}trace:\n{trace}to reproduce: SIM_SEED={seed} cargo nextest \
+         run -p machine-plan --test sim --no-capture\n",
         violation.rule, violation.details
     )
 }

@@ -91,7 +91,8 @@ pub(super) fn save_support_bundle(home: &Path) {
 fn restore(cluster: &LocalCluster<'_>, snapshot: &Path) -> anyhow::Result<()> {
     cluster::load(cluster, snapshot).with_context(|| {
         format!(
-            "cannot restore the cluster from {}; run the previous stage again to replace this snapshot",
+            "cannot restore the cluster from {}; run the previous stage again to replace this \
+             snapshot",
             snapshot.display()
         )
     })

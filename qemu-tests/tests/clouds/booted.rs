@@ -107,7 +107,8 @@ fn vm_with_other_smbios_strings_sends_no_request() -> anyhow::Result<()> {
     with_vm(Launch::HyperV, |vm| {
         vm.machine.console("machined: maintenance", 300)?;
         vm.ensure_address(GUEST, 32)?;
-        let credential = "nsenter -m -t $(systemctl show -P MainPID machined) cat /run/credentials/machined.service/machined.metadata_url; echo";
+        let credential = "nsenter -m -t $(systemctl show -P MainPID machined) cat \
+                          /run/credentials/machined.service/machined.metadata_url; echo";
         assert_eq!(vm.machine.sh(credential, 120)?.trim(), vm.mock.url());
         // Wait for longer than the agent's longest retry delay, by the guest's clock.
         vm.machine.sh("sleep 35", 300)?;

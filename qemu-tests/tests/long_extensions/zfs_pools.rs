@@ -88,11 +88,14 @@ fn pool_with_a_random_host_id_keeps_its_data_through_a_reset() -> anyhow::Result
         create_pool(machine)?;
         run(
             machine,
-            "head -c 32 /dev/urandom >/var/key && cp /var/key /var/tank/key && zfs create -o encryption=on -o keyformat=raw -o keylocation=file:///var/key tank/secret && echo kept >/var/tank/secret/file",
+            "head -c 32 /dev/urandom >/var/key && cp /var/key /var/tank/key && zfs create -o \
+             encryption=on -o keyformat=raw -o keylocation=file:///var/key tank/secret && echo \
+             kept >/var/tank/secret/file",
         )?;
         run(
             machine,
-            "zfs unmount -a && zpool sync && zpool export -F tank && rm /etc/hostid /run/machined-extensions/zfs-scan.json && systemctl restart machined-storage",
+            "zfs unmount -a && zpool sync && zpool export -F tank && rm /etc/hostid \
+             /run/machined-extensions/zfs-scan.json && systemctl restart machined-storage",
         )?;
         until_succeeds(machine, "grep kept /var/tank/secret/file")?;
         until_succeeds(
@@ -122,7 +125,9 @@ fn pool_with_a_random_host_id_keeps_its_data_through_a_reset() -> anyhow::Result
         // Another host takes the pool, and does not export it.
         run(
             machine,
-            "systemctl stop machined-storage && zpool export tank && zgenhostid -f 0badcafe && zpool import -N tank && zpool sync && zpool export -F tank && rm /etc/hostid && systemctl restart machined-storage",
+            "systemctl stop machined-storage && zpool export tank && zgenhostid -f 0badcafe && \
+             zpool import -N tank && zpool sync && zpool export -F tank && rm /etc/hostid && \
+             systemctl restart machined-storage",
         )?;
         machine.until_machinectl_prints(&["status"], "0badcafe")?;
         run(machine, "! ls /var/tank")?;
@@ -165,7 +170,8 @@ fn pod_waits_after_a_boot_without_the_disk_of_its_pool() -> anyhow::Result<()> {
         )?;
         run(
             machine,
-            "test $(systemctl show -P ActiveEnterTimestampMonotonic machined-storage) -le $(systemctl show -P ExecMainStartTimestampMonotonic containerd)",
+            "test $(systemctl show -P ActiveEnterTimestampMonotonic machined-storage) -le \
+             $(systemctl show -P ExecMainStartTimestampMonotonic containerd)",
         )?;
         machine.until_machinectl_prints(&["status"], "volume-missing")?;
 

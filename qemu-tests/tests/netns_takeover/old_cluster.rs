@@ -62,7 +62,8 @@ resources:
         });
         let pki = node.path("/etc/kubernetes/pki")?.display().to_string();
         self.sh(&format!(
-            "cd ../host-files; mkdir -p pki/etcd; cp {pki}/apiserver-etcd-client.* pki; cp {pki}/etcd/ca.crt pki/etcd"
+            "cd ../host-files; mkdir -p pki/etcd; cp {pki}/apiserver-etcd-client.* pki; cp \
+             {pki}/etcd/ca.crt pki/etcd"
         ))?;
         self.external_etcd = Some(name);
         Ok(())

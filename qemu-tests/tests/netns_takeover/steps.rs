@@ -106,7 +106,10 @@ impl Scenario {
         self.machinectl("context add demo -f cluster.yaml --force")?;
         self.check_etcd_members()?;
         self.attempt("check the snapshots and the imported flags", |test| {
-            test.sh(&format!("for file in ../snapshots/*-before-{name}-*.db; do etcdutl snapshot status $file; done"))?;
+            test.sh(&format!(
+                "for file in ../snapshots/*-before-{name}-*.db; do etcdutl snapshot status $file; \
+                 done"
+            ))?;
             let flag = "grep event-ttl=3h /etc/kubernetes/manifests/kube-apiserver.yaml";
             test.cluster.node(name)?.sh(flag, 30).map(drop)
         });

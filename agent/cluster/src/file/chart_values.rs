@@ -31,12 +31,24 @@ pub(super) fn warn_about_keys(fields: &mut FieldReader, node: &YamlNode, is_top_
     for (key, value) in entries {
         let name = key.text.as_deref().unwrap_or_default();
         if key.plain && is_renamed_by_helm(name) {
-            fields.warn(key.place, "a key in the chart's values is kept as text, but helm install would read a boolean or a number; put the key in quotes");
+            fields.warn(
+                key.place,
+                "a key in the chart's values is kept as text, but helm install would read a \
+                 boolean or a number; put the key in quotes",
+            );
         } else if is_top_level && name.contains('.') {
-            fields.warn(key.place, "a top-level key in the chart's values contains a dot, which does not select a nested value; write a: {b: VALUE} instead of a.b: VALUE");
+            fields.warn(
+                key.place,
+                "a top-level key in the chart's values contains a dot, which does not select a \
+                 nested value; write a: {b: VALUE} instead of a.b: VALUE",
+            );
         }
         if key.overrides_later_merge {
-            fields.warn(key.place, "a key in the chart's values overrides a later << merge, but helm install would use the merged value; move << to the start of the mapping");
+            fields.warn(
+                key.place,
+                "a key in the chart's values overrides a later << merge, but helm install would \
+                 use the merged value; move << to the start of the mapping",
+            );
         }
         warn_about_keys(fields, value, false);
     }

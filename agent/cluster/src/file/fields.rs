@@ -139,7 +139,9 @@ impl FieldReader {
                     format!("put the {name} section of a machine config below config")
                 }
                 "extensions" if known.contains(&"config") => {
-                    "name extensions in machine.extensions below config, and list their files in the top-level field extensionFiles".to_owned()
+                    "name extensions in machine.extensions below config, and list their files in \
+                     the top-level field extensionFiles"
+                        .to_owned()
                 }
                 _ => suggest(name, known, "valid fields"),
             };

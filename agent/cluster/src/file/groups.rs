@@ -63,7 +63,8 @@ impl ClusterDefinition {
         {
             let location = self.sources.locate_or_root(*place);
             warnings.push(format!(
-                "{location}: no machine uses the group {name}; list it in a machine's groups, or remove it (only controlplane, worker and etcd apply by role)"
+                "{location}: no machine uses the group {name}; list it in a machine's groups, or \
+                 remove it (only controlplane, worker and etcd apply by role)"
             ));
             let Some(first) = self.present_machines().next() else {
                 continue;

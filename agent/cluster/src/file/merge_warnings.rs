@@ -20,7 +20,8 @@ impl ClusterDefinition {
             let earlier = self.sources.locate(current.place);
             let earlier = earlier.map_or_else(|| "machines".to_owned(), |place| place.to_string());
             warnings.push(format!(
-                "{}: {path} has no value, which removes the settings from {earlier}; delete the key to keep them, or write null to remove them",
+                "{}: {path} has no value, which removes the settings from {earlier}; delete the \
+                 key to keep them, or write null to remove them",
                 self.sources.locate_or_root(patch.place)
             ));
         }
@@ -48,7 +49,8 @@ impl ClusterDefinition {
             && let Some(earlier) = self.sources.locate(current.place)
         {
             warnings.push(format!(
-                "{}: {path} replaces the list from {earlier} and drops {dropped} of its entries; lists are not merged",
+                "{}: {path} replaces the list from {earlier} and drops {dropped} of its entries; \
+                 lists are not merged",
                 self.sources.locate_or_root(patch.place)
             ));
         }

@@ -253,7 +253,8 @@ impl ClusterDefinition {
         );
         (is_embedded && !config.allows_any_patch()).then(|| {
             format!(
-                "{}: cluster.kubernetesVersion is {version}, which an OS image with another patch version refuses; write {}",
+                "{}: cluster.kubernetesVersion is {version}, which an OS image with another patch \
+                 version refuses; write {}",
                 self.sources.locate_or_root(place),
                 version.to_minor_string()
             )

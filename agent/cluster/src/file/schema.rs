@@ -40,7 +40,8 @@ pub fn cluster_file_json_schema() -> Value {
             "name": text("The cluster's name: a lower-case RFC 1123 label."),
             "secrets": text("The cluster's secrets file, which may be encrypted with SOPS or age."),
             "release": release_schema(),
-            "extensionFiles": texts("Extension files, or directories that have them. The files beside a local release file are found automatically."),
+            "extensionFiles": texts("Extension files, or directories that have them. The files \
+                beside a local release file are found automatically."),
             "rollout": rollout_schema(),
             "config": patches("The patches for all machines."),
             "manifests": texts("Files with Kubernetes objects that the control planes apply."),
@@ -77,7 +78,8 @@ fn machine_schema() -> Value {
             "groups": texts("The groups whose patches apply, in this order."),
             "config": patches("The patches for this machine."),
             "state": {
-                "description": "removed drains and resets the machine. gone deletes the etcd member and the Node of a machine that no longer exists.",
+                "description": "removed drains and resets the machine. gone deletes the etcd \
+                    member and the Node of a machine that no longer exists.",
                 "enum": STATES.map(MachineState::as_str),
             },
         },

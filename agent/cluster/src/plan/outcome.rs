@@ -33,7 +33,8 @@ impl Plan {
         names.dedup();
         (!names.is_empty()).then(|| {
             crate::command!(
-                "if the pending changes did not break {}, continue without that machine: machinectl apply -n {}",
+                "if the pending changes did not break {}, continue without that machine: \
+                 machinectl apply -n {}",
                 unhealthy,
                 names.join(",")
             )

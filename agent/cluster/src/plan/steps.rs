@@ -95,7 +95,8 @@ impl Builder<'_> {
                         };
                         self.plan.skipped.push(name.to_owned());
                         self.plan.warnings.push(format!(
-                            "{name} cannot be reset because {why}; if the machine was wiped or no longer exists, set state: gone"
+                            "{name} cannot be reset because {why}; if the machine was wiped or no \
+                             longer exists, set state: gone"
                         ));
                     }
                 }
@@ -135,7 +136,8 @@ impl Builder<'_> {
             }
             if matches!(found.config, ConfigState::CurrentExceptUnknownSecrets) {
                 self.plan.warnings.push(format!(
-                    "the agent on {name} is too old to compare secrets; they are sent only with a config change"
+                    "the agent on {name} is too old to compare secrets; they are sent only with a \
+                     config change"
                 ));
             }
             if updates_later {

@@ -115,7 +115,9 @@ mod tests {
             let reads = |resource: &str, name: &str, key: &[u8], value: &[u8]| {
                 let key = BASE64.encode(key);
                 let text = format!(
-                    "kind: EncryptionConfiguration\nresources:\n- resources: [{resource}]\n  providers:\n  - {provider}:\n      keys: [{{name: '{name}', secret: '{key}'}}]\n"
+                    "kind: EncryptionConfiguration\nresources:\n- resources: [{resource}]\n  \
+                     providers:\n  - {provider}:\n      keys: [{{name: '{name}', secret: \
+                     '{key}'}}]\n"
                 );
                 let rules = EncryptionRules::parse(&text).unwrap();
                 rules.can_read_value("/registry/secrets/", etcd_key.as_bytes(), value)

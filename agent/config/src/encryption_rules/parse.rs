@@ -110,7 +110,8 @@ fn parse_provider(node: &YamlNode) -> Result<Vec<Provider>, ValueError> {
         [("aesgcm", settings)] => (EncryptionCipher::AesGcm, settings),
         [("secretbox", settings)] => (EncryptionCipher::Secretbox, settings),
         [("kms", _)] => {
-            let hint = "on the old API servers, make a secretbox provider the first, rewrite all encrypted resources and remove the kms provider; then import again";
+            let hint = "on the old API servers, make a secretbox provider the first, rewrite all \
+                        encrypted resources and remove the kms provider; then import again";
             return Err(
                 error_at(node.place.line, "KMS encryption is not supported").with_hint(hint)
             );

@@ -139,7 +139,8 @@ fn import_ca(
 ) -> Result<CaCertAndOptionalKey, ImportedKeysError> {
     let input = ImportedInput::Ca(kind);
     let key = ca.key.as_ref().map(normalize_key).ok_or_else(|| {
-        let hint = "control planes issue their own certificates and need the CA key; if the key is kept offline, add it to the copied files";
+        let hint = "control planes issue their own certificates and need the CA key; if the key \
+                    is kept offline, add it to the copied files";
         input.error("the private key is missing", hint)
     })?;
     let bundle = normalize_certificates(&ca.certificate);
@@ -176,7 +177,9 @@ fn import_ca(
         let problem = format!(
             "the bundle also contains the CA {name:?}, but the new control planes would trust and publish only the CA that signs"
         );
-        let hint = "finish any CA rotation in the old cluster. If no client certificate or pod depends on the other CA, remove it from the copied file. Pods that use OpenSSL need the root of an intermediate CA";
+        let hint = "finish any CA rotation in the old cluster. If no client certificate or pod \
+                    depends on the other CA, remove it from the copied file. Pods that use \
+                    OpenSSL need the root of an intermediate CA";
         return Err(input.error(problem, hint));
     }
     Ok(CaCertAndOptionalKey::new(own.clone(), Some(key)))
@@ -228,7 +231,8 @@ fn import_service_account(keys: &ImportedKeys) -> Result<ServiceAccountKeyPair, 
             || ServiceAccountKey::from_pem(&block)
                 .is_ok_and(|other| other.public_pem == pair.public_pem);
         if !is_same_key {
-            let problem = "the old API servers trust a public key that does not match the signing key, and the new API servers would reject its tokens";
+            let problem = "the old API servers trust a public key that does not match the signing \
+                           key, and the new API servers would reject its tokens";
             let hint = "finish any rotation of the service account key in the old cluster, then copy both keys again from one control plane";
             return Err(input.error(problem, hint));
         }

@@ -182,7 +182,10 @@ pub fn check_patch_syntax(root: &YamlNode) -> Result<(), (SourcePosition, ValueE
         && let Some(place) = find_directive(root)
     {
         let error = ValueError::new("this Kubernetes and Talos patch directive is not supported")
-            .with_hint("in a config patch, use null to remove a field; any value other than a mapping replaces the existing value");
+            .with_hint(
+                "in a config patch, use null to remove a field; any value other than a mapping \
+                 replaces the existing value",
+            );
         return Err((place, error));
     }
     if root
@@ -191,7 +194,10 @@ pub fn check_patch_syntax(root: &YamlNode) -> Result<(), (SourcePosition, ValueE
         .any(|entry| entry.get("op").is_some())
     {
         let error = ValueError::new("the file is a JSON patch (RFC 6902), which is not supported")
-            .with_hint("write the patch as the part of the config that changes, such as cluster: {name: test}; null removes a field");
+            .with_hint(
+                "write the patch as the part of the config that changes, such as cluster: {name: \
+                 test}; null removes a field",
+            );
         return Err((root.place, error));
     }
     Ok(())
@@ -212,9 +218,13 @@ fn find_directive(node: &YamlNode) -> Option<SourcePosition> {
 }
 
 fn not_a_mapping_error(name: &str) -> GenerateError {
-    let error =
-        ValueError::new("a config patch or base config must contain exactly one YAML mapping with MachineConfig fields")
-            .with_hint("start the config patch with machine: or cluster:, with the fields to change below it");
+    let error = ValueError::new(
+        "a config patch or base config must contain exactly one YAML mapping with MachineConfig \
+         fields",
+    )
+    .with_hint(
+        "start the config patch with machine: or cluster:, with the fields to change below it",
+    );
     patch_error_at(name, SourcePosition { line: 1, column: 1 }, "", error)
 }
 

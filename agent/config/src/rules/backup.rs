@@ -192,7 +192,8 @@ fn check_age_recipient(text: &str) -> Result<(), ValueError> {
     if text.starts_with("AGE-SECRET-KEY-") {
         let error = ValueError::new("is an age private key, but a public key is required");
         return Err(error.with_hint(
-            "this age private key is now exposed in the config; generate a new key pair and use its public key",
+            "this age private key is now exposed in the config; generate a new key pair and use \
+             its public key",
         ));
     }
     let (key_prefix, data) = text.rsplit_once('1').unwrap_or_default();

@@ -43,9 +43,13 @@ pub(super) fn reject_subnet_and_virtual_ip_overlaps(
         let virtual_ip = cluster.virtual_ip.as_ref()?;
         (virtual_ip.address == ip).then(|| {
             ValueError::new(format!(
-                "{ip} is the virtual IP, which moves between machines and cannot be a machine's own address"
+                "{ip} is the virtual IP, which moves between machines and cannot be a machine's \
+                 own address"
             ))
-            .with_hint("use the machine's own address; the virtual IP is added automatically to the control plane that holds it")
+            .with_hint(
+                "use the machine's own address; the virtual IP is added automatically to the \
+                 control plane that holds it",
+            )
         })
     };
     let machine = DocumentPath::root().key("machine");
@@ -169,7 +173,10 @@ fn check_address_family(
         .with_pod_subnet_conflict();
         report.reject_value(
             &at,
-            error.with_hint("add an address of that family (IPv4 or IPv6) to an interface, or change cluster.networking"),
+            error.with_hint(
+                "add an address of that family (IPv4 or IPv6) to an interface, or change \
+                 cluster.networking",
+            ),
         );
     }
 }

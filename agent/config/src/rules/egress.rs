@@ -132,7 +132,10 @@ pub(super) fn validate_proxy(
             );
             report.reject_unless_stored_config(
                 &at.key("exceptions").index(index),
-                error.with_hint("to bypass the proxy for a range of addresses, use a subnet such as 192.168.0.0/16"),
+                error.with_hint(
+                    "to bypass the proxy for a range of addresses, use a subnet such as \
+                     192.168.0.0/16",
+                ),
             );
         }
     }

@@ -107,17 +107,24 @@ fn parse_machine_addresses(
     for (index, text) in texts.iter().enumerate() {
         let error = match text.parse::<IpAddr>() {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() => {
-                ValueError::new("an etcd or control plane machine's address must not be an unspecified, multicast or loopback address")
-                    .with_hint(hint)
+                ValueError::new(
+                    "an etcd or control plane machine's address must not be an unspecified, \
+                     multicast or loopback address",
+                )
+                .with_hint(hint)
             }
             Ok(ip) if addresses.contains(&ip) => {
-                ValueError::new("the etcd or control plane machine's address is listed twice").with_hint("remove the duplicate")
+                ValueError::new("the etcd or control plane machine's address is listed twice")
+                    .with_hint("remove the duplicate")
             }
             Ok(ip) => {
                 addresses.push(ip);
                 continue;
             }
-            Err(_) => ValueError::new("the etcd or control plane machine's address is not a valid IP address").with_hint(hint),
+            Err(_) => ValueError::new(
+                "the etcd or control plane machine's address is not a valid IP address",
+            )
+            .with_hint(hint),
         };
         report.reject_subtree(&at.index(index), error);
     }

@@ -41,7 +41,8 @@ pub(super) fn validate(
                 .with_hint("write only the name, for example intel-gpu; machinectl sends the files")
         } else if !is_extension_name(name) {
             ValueError::new("is not a valid extension name").with_hint(format!(
-                "use up to {MAX_NAME_LENGTH} lower-case letters, digits and hyphens, for example intel-gpu"
+                "use up to {MAX_NAME_LENGTH} lower-case letters, digits and hyphens, for example \
+                 intel-gpu"
             ))
         } else if names[..index].contains(name) {
             ValueError::new("the extension is listed twice").with_hint("remove one entry")

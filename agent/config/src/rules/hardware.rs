@@ -187,7 +187,10 @@ fn check_initiator_name(name: &str) -> Result<(), ValueError> {
         return Err(ValueError::new(
             "the iSCSI initiator name must not contain upper-case letters",
         )
-        .with_hint("write the iSCSI initiator name in lower case; storage systems compare it case-sensitively"));
+        .with_hint(
+            "write the iSCSI initiator name in lower case; storage systems compare it \
+             case-sensitively",
+        ));
     }
     let month = |rest: &str| {
         let (month, domain) = rest.split_once('.')?;

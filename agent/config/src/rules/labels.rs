@@ -20,7 +20,8 @@ pub(super) fn check_key(key: &str) -> Result<(), ValueError> {
         return Err(ValueError::new(message).with_hint(HINT));
     }
     if name.is_empty() || !is_label_name(name) {
-        let message = "the name in a label, annotation or taint key must be 1 to 63 letters, digits, -, _ and ., starting and ending with a letter or digit";
+        let message = "the name in a label, annotation or taint key must be 1 to 63 letters, \
+                       digits, -, _ and ., starting and ending with a letter or digit";
         return Err(ValueError::new(message).with_hint(HINT));
     }
     Ok(())
@@ -33,7 +34,8 @@ pub(super) fn check_value(value: &str) -> Result<(), ValueError> {
     }
     let message = "is not a valid label value";
     Err(ValueError::new(message).with_hint(
-        "in a label or taint value, use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit",
+        "in a label or taint value, use at most 63 letters, digits, -, _ and ., starting and \
+         ending with a letter or digit",
     ))
 }
 
@@ -68,14 +70,14 @@ pub(super) fn check_node_label_allowed(key: &str, role: Role) -> Result<(), Valu
     if prefix == "node-role.kubernetes.io" {
         let message = "a node may not assign this role label to itself";
         return match name {
-            "control-plane" | "master" => {
-                Err(ValueError::new(message).with_hint("the agent labels control plane machines automatically"))
-            }
+            "control-plane" | "master" => Err(ValueError::new(message)
+                .with_hint("the agent labels control plane machines automatically")),
             // A control plane's agent can label any node. It applies the roles in its own config,
             // and the worker role to workers.
             _ if role.is_control_plane() || key == WORKER_ROLE_LABEL => Ok(()),
             _ => Err(ValueError::new(message).with_hint(format!(
-                "after the node has joined, run kubectl label node NAME {key}=; the only role label that a worker's config may set is {WORKER_ROLE_LABEL}"
+                "after the node has joined, run kubectl label node NAME {key}=; the only role \
+                 label that a worker's config may set is {WORKER_ROLE_LABEL}"
             ))),
         };
     }

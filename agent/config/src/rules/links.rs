@@ -49,7 +49,11 @@ pub(super) fn validate_interface_selector(
             let error = ValueError::new("is not a valid interface name");
             report.reject_value(
                 &at.key("name"),
-                error.with_hint("use 1 to 15 ASCII characters, such as eth0, without spaces, slashes, backslashes, colons, double quotes or exclamation marks; lo, all, default, . and .. are reserved"),
+                error.with_hint(
+                    "use 1 to 15 ASCII characters, such as eth0, without spaces, slashes, \
+                     backslashes, colons, double quotes or exclamation marks; lo, all, default, . \
+                     and .. are reserved",
+                ),
             );
         }
         return Some(InterfaceSelector::Name(name.clone()));
@@ -382,7 +386,8 @@ fn membership_error(
         return match own_entry {
             Some(_) => None,
             None => Some(error().with_hint(
-                "add an entry for the VRF member, with its addresses, to machine.network.interfaces",
+                "add an entry for the VRF member, with its addresses, to \
+                 machine.network.interfaces",
             )),
         };
     }
@@ -396,8 +401,11 @@ fn membership_error(
         ));
     }
     (own_entry.dhcp || !own_entry.addresses.is_empty()).then(|| {
-        ValueError::new("a member interface has its own addresses or uses DHCP, which is not allowed in a bond or bridge")
-            .with_hint("configure addresses on the top-level interface only (the bond or bridge)")
+        ValueError::new(
+            "a member interface has its own addresses or uses DHCP, which is not allowed in a \
+             bond or bridge",
+        )
+        .with_hint("configure addresses on the top-level interface only (the bond or bridge)")
     })
 }
 

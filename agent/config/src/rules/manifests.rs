@@ -64,8 +64,10 @@ fn not_a_manifest_error(text: &str) -> ValueError {
     } else {
         "is plain text, not a manifest"
     };
-    ValueError::new(message)
-        .with_hint("write the manifest's YAML as a block after |, or embed a file with machinectl gen config --manifest FILE")
+    ValueError::new(message).with_hint(
+        "write the manifest's YAML as a block after |, or embed a file with machinectl gen config \
+         --manifest FILE",
+    )
 }
 
 fn check_required_fields(object: &YamlNode) -> Result<(), ValueError> {

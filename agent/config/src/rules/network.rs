@@ -301,7 +301,10 @@ fn validate_route(
         ValueError::new(format!(
             "the gateway {gateway} is not in any subnet of this interface"
         ))
-        .with_hint("use a gateway in one of the interface's subnets, or set onLink: true if it is directly on the link")
+        .with_hint(
+            "use a gateway in one of the interface's subnets, or set onLink: true if it is \
+             directly on the link",
+        )
     } else {
         return Some(route);
     };
@@ -333,9 +336,11 @@ fn parse_interface_addresses(
         };
         let ip = net.addr();
         if is_unusable_address(ip) || ip.is_loopback() || net.prefix_len() == 0 {
-            return Err(
-                ValueError::new("the address cannot be assigned to an interface: it is a loopback, multicast or other special address, or its prefix length is 0").with_hint(HINT),
-            );
+            return Err(ValueError::new(
+                "the address cannot be assigned to an interface: it is a loopback, multicast or \
+                 other special address, or its prefix length is 0",
+            )
+            .with_hint(HINT));
         }
         // Point-to-point links of /31 and /32 (IPv6 /127, /128) have no network address.
         let host_bits = net.max_prefix_len() - net.prefix_len();

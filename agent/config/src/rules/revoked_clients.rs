@@ -37,7 +37,8 @@ pub(super) fn validate(
             let time = text.parse().ok();
             if time.is_none() {
                 let error = ValueError::new("is not a date and time with a time zone");
-                let hint = "write a time such as 2026-03-01T12:00:00Z; date -u +%FT%TZ prints the current time";
+                let hint = "write a time such as 2026-03-01T12:00:00Z; date -u +%FT%TZ prints the \
+                            current time";
                 report.reject_value(&at.key("issuedBefore"), error.with_hint(hint));
             }
             time

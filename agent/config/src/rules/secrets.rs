@@ -348,7 +348,10 @@ fn validate_service_account(
                 ValueError::new("the public key does not match the service account's private key");
             report.reject_value(
                 &at.key("public"),
-                error.with_hint("use the PUBLIC KEY block in PEM that matches the service account's private key"),
+                error.with_hint(
+                    "use the PUBLIC KEY block in PEM that matches the service account's private \
+                     key",
+                ),
             );
         }
         Some(Err(_)) => report.reject_value(&at.key("key"), invalid_key_error()),
@@ -375,7 +378,9 @@ fn check_token(token: &Secret) -> Result<(), ValueError> {
     };
     match token.expose().split_once('.') {
         Some((id, secret)) if word(id, 6) && word(secret, 16) => Ok(()),
-        _ => Err(ValueError::new("is not a valid bootstrap token")
-            .with_hint("a bootstrap token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
+        _ => Err(ValueError::new("is not a valid bootstrap token").with_hint(
+            "a bootstrap token is 6 characters, a dot and 16 characters, all of a-z and 0-9; \
+             machinectl gen secrets generates one",
+        )),
     }
 }

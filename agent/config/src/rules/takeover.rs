@@ -115,7 +115,8 @@ fn parse_etcd_minor(text: Option<&str>, external_etcd: bool) -> Result<Option<u1
         )
         .with_hint("remove etcdVersion")),
         (None, false) => Err(ValueError::new(
-            "is required, because new etcd members must run the same minor version as the old members",
+            "is required, because new etcd members must run the same minor version as the old \
+             members",
         )
         .with_hint(HINT)),
         (Some(text), false) => text

@@ -85,7 +85,10 @@ fn parse_virtual_ip(text: &str, endpoint: Option<&Endpoint>) -> Result<IpAddr, V
         Some(other) if other != address => Err(ValueError::new(format!(
             "the virtual IP must match the address in controlPlaneEndpoint, which is {other}"
         ))
-        .with_hint("use the same address for the virtual IP and controlPlaneEndpoint, or a DNS name in controlPlaneEndpoint")),
+        .with_hint(
+            "use the same address for the virtual IP and controlPlaneEndpoint, or a DNS name in \
+             controlPlaneEndpoint",
+        )),
         _ => Ok(address),
     }
 }

@@ -92,7 +92,8 @@ impl SeedNetwork {
                 && !matches!(name.as_bytes(), [b'e', b'n' | b'*' | b'?', ..])
             {
                 let message = format!(
-                    "the name {name} probably matches no NIC, because NICs have names such as ens18 or enp1s0; a NIC without an entry uses DHCP"
+                    "the name {name} probably matches no NIC, because NICs have names such as \
+                     ens18 or enp1s0; a NIC without an entry uses DHCP"
                 );
                 warnings.push(problem(*at, &message, SELECT_BY_MAC));
             }

@@ -111,7 +111,10 @@ impl Architecture {
     #[must_use]
     pub fn describe_mismatch(self, kind: &str, built_for: Self) -> Option<String> {
         (self != built_for).then(|| {
-            format!("the {kind} is built for CPU architecture {built_for}, but this machine is {self}: use the {kind} for {self}")
+            format!(
+                "the {kind} is built for CPU architecture {built_for}, but this machine is \
+                 {self}: use the {kind} for {self}"
+            )
         })
     }
 

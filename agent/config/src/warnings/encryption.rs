@@ -11,7 +11,9 @@ pub(super) fn unencrypted_container_data(config: &MachineConfig) -> Option<Strin
         volumes.find(|volume| Path::new(&volume.mount_path).starts_with("/var/lib/containerd"))?;
     config.encrypts_disks().then(|| {
         format!(
-            "machine.encryption does not cover the volume {} at {}, so container images, files and environment variables are stored in clear text: remove the volume from machine.volumes to keep them encrypted",
+            "machine.encryption does not cover the volume {} at {}, so container images, files \
+             and environment variables are stored in clear text: remove the volume from \
+             machine.volumes to keep them encrypted",
             volume.name, volume.mount_path
         )
     })

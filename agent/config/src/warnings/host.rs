@@ -27,7 +27,8 @@ fn missing_nameservers(config: &MachineConfig) -> Option<String> {
     let network = config.network();
     let none = network.nameservers.is_empty() && network.static_addresses_if_no_dhcp().is_some();
     none.then(|| {
-        "machine.network has static addresses but no nameservers: the hostnames of registries and time servers cannot be resolved"
+        "machine.network has static addresses but no nameservers: the hostnames of registries and \
+         time servers cannot be resolved"
             .to_owned()
     })
 }
@@ -37,7 +38,8 @@ fn missing_default_route(config: &MachineConfig) -> Option<String> {
     network.static_addresses_if_no_dhcp()?;
     let mut routes = network.interfaces.iter().flat_map(|i| &i.routes);
     (!routes.any(|route| route.to.prefix_len() == 0)).then(|| {
-        "machine.network has static addresses but no default route: the machine can reach only its local networks"
+        "machine.network has static addresses but no default route: the machine can reach only its \
+         local networks"
             .to_owned()
     })
 }
@@ -46,7 +48,9 @@ fn no_matching_node_address(config: &MachineConfig) -> Option<String> {
     let fixed = config.network().static_addresses_if_no_dhcp()?;
     let none = !fixed.iter().any(|ip| config.is_allowed_node_ip(*ip));
     (none && config.kubelet().node_ip.is_none()).then(|| {
-        "machine.nodeAddress.subnets matches none of the machine's addresses: the node will have no IP address".to_owned()
+        "machine.nodeAddress.subnets matches none of the machine's addresses: the node will have \
+         no IP address"
+            .to_owned()
     })
 }
 
@@ -67,7 +71,8 @@ fn cluster_dns_outside_services(config: &MachineConfig) -> Option<String> {
     let ip = outside_services.next()?;
     let nets: Vec<_> = services.iter().map(IpNet::to_string).collect();
     Some(format!(
-        "clusterDNS {ip} in machine.kubelet.extraConfig is outside the service subnet ({}): pods on this node may be unable to resolve names",
+        "clusterDNS {ip} in machine.kubelet.extraConfig is outside the service subnet ({}): pods \
+         on this node may be unable to resolve names",
         nets.join(",")
     ))
 }
@@ -99,9 +104,14 @@ fn mirror_path_without_v2(config: &MachineConfig) -> Option<String> {
         let (scheme, rest) = url.split_once("://")?;
         let (host, path) = rest.trim_end_matches('/').split_once('/')?;
         let known = path == "v2" || path.starts_with("v2/") || path.contains("/v2/");
-        (!known && !REGISTRY_PATH_PREFIXES.iter().any(|known| path.starts_with(known))).then(|| {
+        (!known
+            && !REGISTRY_PATH_PREFIXES
+                .iter()
+                .any(|known| path.starts_with(known)))
+        .then(|| {
             format!(
-                "containerd will query the mirror {url} in machine.containerd.registryMirrors at /{path}/v2: for a Harbor project, use {scheme}://{host}/v2/{path}"
+                "containerd will query the mirror {url} in machine.containerd.registryMirrors at \
+                 /{path}/v2: for a Harbor project, use {scheme}://{host}/v2/{path}"
             )
         })
     })
@@ -116,7 +126,9 @@ fn hugepages_before_size(config: &MachineConfig) -> Option<String> {
     };
     let (count, size) = (first("hugepages=")?, first("hugepagesz=")?);
     (count < size).then(|| {
-        "machine.kernelArguments has hugepages= before hugepagesz=: the count then applies to the default huge page size".to_owned()
+        "machine.kernelArguments has hugepages= before hugepagesz=: the count then applies to the \
+         default huge page size"
+            .to_owned()
     })
 }
 
@@ -133,7 +145,8 @@ fn ipv6_disabled_but_used(config: &MachineConfig) -> Option<String> {
     let mut nets = config.pod_subnets().iter().chain(config.service_subnets());
     nets.any(|net| net.addr().is_ipv6()).then(|| {
         format!(
-            "machine.sysctls disables IPv6 with {name}, but the cluster has IPv6 pod or service subnets"
+            "machine.sysctls disables IPv6 with {name}, but the cluster has IPv6 pod or service \
+             subnets"
         )
     })
 }

@@ -17,7 +17,9 @@ pub(super) fn metallb_skips_control_planes(config: &MachineConfig) -> Option<Str
         && mentions("metallb.io")
         && !mentions("--ignore-exclude-lb");
     is_skipped.then(|| {
-        "control planes run workloads, but MetalLB announces no Services from them: set cluster.excludeControlPlanesFromLoadBalancers to false, or to true if this is intended".to_owned()
+        "control planes run workloads, but MetalLB announces no Services from them: set \
+         cluster.excludeControlPlanesFromLoadBalancers to false, or to true if this is intended"
+            .to_owned()
     })
 }
 

@@ -40,16 +40,30 @@ fn ineffective_restriction(config: &MachineConfig) -> Option<String> {
         .filter(|rule| rule.allow_cluster == Some(false));
     rules.find_map(|rule| {
         let is_tcp = rule.protocol == Transport::Tcp;
-        let overlaps = |first, last| rule.ports.iter().any(|ports| *ports.start() <= last && first <= *ports.end());
+        let overlaps = |first, last| {
+            rule.ports
+                .iter()
+                .any(|ports| *ports.start() <= last && first <= *ports.end())
+        };
         let reasons = [
             (!firewall.enabled, "the firewall is disabled"),
-            (is_tcp && overlaps(50_000, 50_000), "the machine API's port is always open"),
-            (is_tcp && role.is_control_plane() && overlaps(6443, 6443), "the API server's port is always open"),
-            (has_default_node_ports && overlaps(30_000, 32_767), "node ports are always open"),
+            (
+                is_tcp && overlaps(50_000, 50_000),
+                "the machine API's port is always open",
+            ),
+            (
+                is_tcp && role.is_control_plane() && overlaps(6443, 6443),
+                "the API server's port is always open",
+            ),
+            (
+                has_default_node_ports && overlaps(30_000, 32_767),
+                "node ports are always open",
+            ),
         ];
         let (_, why) = reasons.into_iter().find(|(applies, _)| *applies)?;
         Some(format!(
-            "machine.network.firewall.ingress: the rule {} does not restrict all its ports to its subnets, because {why}",
+            "machine.network.firewall.ingress: the rule {} does not restrict all its ports to its \
+             subnets, because {why}",
             rule.name
         ))
     })
@@ -75,7 +89,8 @@ fn missing_time_servers(config: &MachineConfig) -> Option<String> {
     let network = config.network();
     let none = network.time_servers.is_empty() && network.static_addresses_if_no_dhcp().is_some();
     none.then(|| {
-        "machine.network has static addresses but no timeServers: the machine's clock will not be synchronized"
+        "machine.network has static addresses but no timeServers: the machine's clock will not be \
+         synchronized"
             .to_owned()
     })
 }
@@ -254,7 +269,8 @@ fn firewalled_metrics_ports(config: &MachineConfig) -> Option<String> {
     let blocked: Vec<_> = blocked.map(|port| port.to_string()).collect();
     (firewall.enabled && !blocked.is_empty()).then(|| {
         format!(
-            "the firewall allows only pods and nodes to reach the metrics ports {}: add a rule to machine.network.firewall.ingress to allow other clients",
+            "the firewall allows only pods and nodes to reach the metrics ports {}: add a rule to \
+             machine.network.firewall.ingress to allow other clients",
             blocked.join(", ")
         )
     })

@@ -36,7 +36,8 @@ pub(super) fn small_pod_subnet_warning(config: &MachineConfig) -> Option<String>
                 count => format!("{count} nodes"),
             };
             format!(
-                "cluster.networking.podSubnet {range} has space for only {nodes}: each node takes a /{node_mask}, and additional nodes cannot run pods"
+                "cluster.networking.podSubnet {range} has space for only {nodes}: each node takes \
+                 a /{node_mask}, and additional nodes cannot run pods"
             )
         })
     })

@@ -23,7 +23,10 @@ pub fn registry_credential_warnings(
             let (other, _) = entries().find(|(other, twin)| {
                 *other > host && twin.scope == entry.scope && is_same_server(other, host)
             })?;
-            Some(format!("registries.{host} and registries.{other} in the secrets name the same server: remove one"))
+            Some(format!(
+                "registries.{host} and registries.{other} in the secrets name the same server: \
+                 remove one"
+            ))
         }
     });
     warnings.collect()

@@ -98,15 +98,18 @@ pub const ROWS: &[Row] = &[
         component: "the agent itself",
         immediately: VALIDATED,
         after_boot: SAME,
-        when_removed: "reverted immediately, but a name stays in the API server's certificate until the next boot; the machine's identity never changes",
+        when_removed: "reverted immediately, but a name stays in the API server's certificate \
+                       until the next boot; the machine's identity never changes",
         tests: &[CORPUS],
     },
     Row {
         settings: &["cluster.takeover"],
         component: "the agent itself, the old cluster's etcd",
-        immediately: "a control plane whose etcd or Kubernetes minor version differs from the cluster's does not join, and its status reports both versions",
+        immediately: "a control plane whose etcd or Kubernetes minor version differs from the \
+                      cluster's does not join, and its status reports both versions",
         after_boot: SAME,
-        when_removed: "refused while an old Node or etcd member exists; otherwise the agents replace kube-proxy and CoreDNS, and etcd keeps its minor version",
+        when_removed: "refused while an old Node or etcd member exists; otherwise the agents \
+                       replace kube-proxy and CoreDNS, and etcd keeps its minor version",
         tests: &[(
             "agent/plan/src/reconcile/stages/takeover/tests.rs",
             "machine_joins_only_members_of_its_own_etcd_minor_version",
@@ -137,7 +140,8 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.volumes"],
         component: "systemd-repart, the kernel",
-        immediately: "only that volume is missing; the condition `volume-missing` names it, its path is blocked, and nothing is written to a disk that contains data",
+        immediately: "only that volume is missing; the condition `volume-missing` names it, its \
+                      path is blocked, and nothing is written to a disk that contains data",
         after_boot: SAME,
         when_removed: "the volume stays mounted until the next boot, as `status` reports, and keeps its data",
         tests: &[
@@ -213,7 +217,8 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.swap"],
         component: "the kernel",
-        immediately: "pods get no swap, which also happens if less than a fifth of the disk would stay free; the condition `kernel-refused` reports the reason",
+        immediately: "pods get no swap, which also happens if less than a fifth of the disk would \
+                      stay free; the condition `kernel-refused` reports the reason",
         after_boot: SAME,
         when_removed: REVERTED,
         tests: &[
@@ -227,7 +232,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.storage"],
         component: "ZFS, LVM, multipathd",
-        immediately: "the condition `extension-failed` names a rejected setting, and `multipathd` is not reloaded; a missing pool or volume group taints the node, with the condition `volume-missing`",
+        immediately: "the condition `extension-failed` names a rejected setting, and `multipathd` \
+                      is not reloaded; a missing pool or volume group taints the node, with the \
+                      condition `volume-missing`",
         after_boot: "same, but `multipathd` uses the valid settings",
         when_removed: "reverted immediately; pools stay imported and expected, and volume groups stay active",
         tests: &[(
@@ -421,7 +428,8 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["cluster.networkAddon.tunnel", "cluster.networkAddon.mtu"],
         component: "the kernel",
-        immediately: "the condition `stage-failed` is reported. Without a WireGuard device, the node publishes no key and keeps its direct routes",
+        immediately: "the condition `stage-failed` is reported. Without a WireGuard device, the \
+                      node publishes no key and keeps its direct routes",
         after_boot: "without a WireGuard device, the node stays NotReady, so that no pod traffic leaves unencrypted",
         when_removed: "reverted immediately; running pods keep their MTU until they are recreated",
         tests: &[(
@@ -486,7 +494,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.encryption"],
         component: "the TPM, the Tang servers and cryptsetup",
-        immediately: "without a working TPM, or if no listed Tang server responds, a first config is refused before anything is written; a later config raises the condition `tang-server-failed`",
+        immediately: "without a working TPM, or if no listed Tang server responds, a first config \
+                      is refused before anything is written; a later config raises the condition \
+                      `tang-server-failed`",
         after_boot: "if the TPM or every Tang server has stopped working, the console asks for the recovery key",
         when_removed: "the config is refused until the machine has been reset",
         tests: &[

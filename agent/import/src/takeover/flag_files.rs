@@ -117,8 +117,13 @@ impl FileEmbedder<'_> {
                 .iter()
                 .any(|marker| unquoted.expose().contains(marker));
         if has_credentials && !self.state.files.contains_key(&host_path) {
-            return Err(ValueError::new(format!("{host_path} appears to contain credentials, and the cluster file is not secret"))
-                .with_hint(format!("pass --file {host_path}=FILE to include the file anyway, or remove the flag from your copy of the manifest")));
+            return Err(ValueError::new(format!(
+                "{host_path} appears to contain credentials, and the cluster file is not secret"
+            ))
+            .with_hint(format!(
+                "pass --file {host_path}=FILE to include the file anyway, or remove the flag from \
+                 your copy of the manifest"
+            )));
         }
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
         let uses = self.names.entry(name.to_owned()).or_default();

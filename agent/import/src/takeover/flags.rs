@@ -153,7 +153,8 @@ pub(super) fn import_component(
             state.record_skipped(
                 &pod.origin_of(field, node),
                 "the component on a new machine uses that machine's DNS servers",
-                "add the names of OIDC issuers and webhooks to your DNS or to machine.network.hosts",
+                "add the names of OIDC issuers and webhooks to your DNS or to \
+                 machine.network.hosts",
             );
         }
     }

@@ -51,7 +51,8 @@ pub fn import_kubeadm_takeover(
     if kubelet_config.is_none() {
         state.record_skipped(
             &ValueOrigin::Implicit(documents::KUBELET_KIND),
-            "the cluster has no ConfigMap kubelet-config, so new machines use the default kubelet settings",
+            "the cluster has no ConfigMap kubelet-config, so new machines use the default kubelet \
+             settings",
             "copy your settings to machine.kubelet.extraConfig",
         );
     }
@@ -140,10 +141,12 @@ fn import_endpoint(
                 };
                 let origin = ValueOrigin::Flag("--kubeconfig");
                 state.record_note(
-                &origin,
-                "the cluster has no controlPlaneEndpoint, so the kubeconfig's server is imported as the endpoint",
-                "the endpoint must outlive the old machines; pass --endpoint to use another address",
-            );
+                    &origin,
+                    "the cluster has no controlPlaneEndpoint, so the kubeconfig's server is \
+                     imported as the endpoint",
+                    "the endpoint must outlive the old machines; pass --endpoint to use another \
+                     address",
+                );
                 (format!("{host}{port}"), origin)
             }
         },
@@ -183,7 +186,8 @@ fn import_virtual_ip(pods: &[StaticPod], options: &ImportOptions, state: &mut Im
             state.record_skipped(
                 &pod.origin(),
                 "new machines do not run this static pod",
-                "run the pod as a DaemonSet; if it only holds the endpoint's address, pass --virtual-ip",
+                "run the pod as a DaemonSet; if it only holds the endpoint's address, pass \
+                 --virtual-ip",
             );
         }
         if let Some(address) = address.filter(|_| !has_virtual_ip) {

@@ -60,5 +60,9 @@ pub(crate) fn explain_required_setting(error: ValueError) -> ValueError {
         .as_ref()
         .map(|hint| format!("{hint}; "))
         .unwrap_or_default();
-    error.with_hint(own + "a takeover cannot omit this setting: change it on the old control planes, or remove it from your copy and add an equivalent to cluster.yaml before a machine joins")
+    error.with_hint(
+        own + "a takeover cannot omit this setting: change it on the old control planes, or \
+               remove it from your copy and add an equivalent to cluster.yaml before a machine \
+               joins",
+    )
 }

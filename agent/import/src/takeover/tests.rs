@@ -207,7 +207,11 @@ fn files_are_embedded_with_the_files_that_they_name() {
         "--admission-control-config-file=/etc/kubernetes/admission.yaml",
     ]);
     old.add_file("audit.yaml", policy);
-    old.add_file("admission.yaml", "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{name: EventRateLimit, path: plugins/limits.yaml}]\n");
+    old.add_file(
+        "admission.yaml",
+        "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{name: \
+         EventRateLimit, path: plugins/limits.yaml}]\n",
+    );
     assert!(problems(old.import()).contains("--file /etc/kubernetes/plugins/limits.yaml=FILE"));
     old.add_file("plugins/limits.yaml", "limits: []\n");
     let config = patch(&old.import().unwrap());
@@ -291,7 +295,8 @@ fn external_etcd_kube_vip_and_missing_addons_are_detected() {
     let mut old = OldCluster::new("1.36.8");
     old.manifests[3] = input(
         "kube-vip.yaml",
-        "metadata: {name: kube-vip}\nspec:\n  containers:\n  - env: [{name: cp_enable, value: 'true'}, {name: vip_arp, value: 'True'}, {name: address, value: 192.0.2.10}]\n",
+        "metadata: {name: kube-vip}\nspec:\n  containers:\n  - env: [{name: cp_enable, value: \
+         'true'}, {name: vip_arp, value: 'True'}, {name: address, value: 192.0.2.10}]\n",
     );
     assert!(problems(old.import()).contains("no manifest for etcd"));
     old.add_api_server_flags(&["--etcd-servers=https://192.0.2.31:2379"]);
@@ -426,7 +431,9 @@ fn kubelet_ca_in_another_directory_follows_the_cluster_ca() {
 fn import_talos_with(api_server: &str, document: &str) -> Result<ImportedConfig, ImportError> {
     let old = OldCluster::new("1.36.8");
     let mut text = format!(
-        "version: v1alpha1\nmachine: {{type: controlplane}}\ncluster:\n  clusterName: demo\n  controlPlane: {{endpoint: 'https://192.0.2.10:6443'}}\n  apiServer: {api_server}\n"
+        "version: v1alpha1\nmachine: {{type: controlplane}}\ncluster:\n  clusterName: \
+         demo\n  controlPlane: {{endpoint: 'https://192.0.2.10:6443'}}\n  apiServer: \
+         {api_server}\n"
     );
     if !document.is_empty() {
         text += &format!("---\napiVersion: v1alpha1\n{document}\n");
@@ -491,7 +498,8 @@ fn unsupported_security_settings_of_talos_fail_the_import() {
 
 #[test]
 fn talos_requires_tls_1_3_only_from_version_1_14() {
-    let text = "version: v1alpha1\nmachine: {type: controlplane}\ncluster:\n  clusterName: demo\n  controlPlane: {endpoint: 'https://192.0.2.10:6443'}\n";
+    let text = "version: v1alpha1\nmachine: {type: controlplane}\ncluster:\n  clusterName: \
+        demo\n  controlPlane: {endpoint: 'https://192.0.2.10:6443'}\n";
     for (os, expected) in [("Talos (v1.13.2)", false), ("Talos (v1.14.0)", true)] {
         let mut old = OldCluster::new("1.36.8");
         old.live.nodes[0]["status"]["nodeInfo"] = json!({ "osImage": os });

@@ -67,7 +67,8 @@ pub(super) fn import_cluster(
         for (name, why, instead) in [
             (
                 "discovery",
-                "there is no discovery service: machines find each other through the control plane endpoint",
+                "there is no discovery service: machines find each other through the control \
+                 plane endpoint",
                 "no action is needed",
             ),
             (

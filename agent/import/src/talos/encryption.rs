@@ -89,7 +89,8 @@ fn import_key(state: &mut ImportState, section: &mut InputSection) {
     if !state.draft.has(&path) {
         state.record_note(
             &tpm.origin,
-            "the disk key is sealed to the TPM and bound to no PCR, so it protects a disk that leaves the machine, but not a stolen machine",
+            "the disk key is sealed to the TPM and bound to no PCR, so it protects a disk that \
+             leaves the machine, but not a stolen machine",
             "see docs/operations/encryption.md",
         );
         state.draft.set(path, "tpm", tpm.origin);

@@ -43,13 +43,16 @@ pub(super) fn import_proxy_env_vars(item: Option<InputValue>, state: &mut Import
                 Ok(url) if *url == text => {}
                 Ok(_) => state.record_note(
                     &value.origin,
-                    "the proxy URL contains a username and password, which are stored under proxy in the ClusterSecrets instead of in the config",
+                    "the proxy URL contains a username and password, which are stored under proxy \
+                     in the ClusterSecrets instead of in the config",
                     "no action is needed",
                 ),
                 Err(_) => state.record_skipped(
                     &value.origin,
-                    "the username and password in the proxy URL are not imported: they are malformed, or differ from those in another proxy URL",
-                    "set proxy in the ClusterSecrets, which has one username and password for all requests",
+                    "the username and password in the proxy URL are not imported: they are \
+                     malformed, or differ from those in another proxy URL",
+                    "set proxy in the ClusterSecrets, which has one username and password for all \
+                     requests",
                 ),
             }
             let url = url.unwrap_or_else(|rejected| rejected.bare_url);

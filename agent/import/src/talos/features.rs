@@ -21,7 +21,8 @@ pub(super) fn import_features(section: &mut InputSection, state: &mut ImportStat
     state.skip_unless_default(
         access,
         &[],
-        "pods cannot be given access to the machine API: client certificates are issued only to users",
+        "pods cannot be given access to the machine API: client certificates are issued only to \
+         users",
         "remove this setting",
     );
     let cache = section.take("imageCache");
@@ -35,7 +36,8 @@ pub(super) fn import_features(section: &mut InputSection, state: &mut ImportStat
     state.skip_unless_default(
         sorted,
         &[],
-        "the address sort algorithm cannot be configured: the node's address is taken from the interface with the default route",
+        "the address sort algorithm cannot be configured: the node's address is taken from the \
+         interface with the default route",
         "machine.nodeAddress.subnets",
     );
     // These switches are internal to Talos and have no visible effect for users.

@@ -29,7 +29,8 @@ pub(super) fn skip_component_image(image: Option<InputValue>, state: &mut Import
     if image.is_some_and(|image| !image.is_empty()) {
         state.record_skipped(
             &ValueOrigin::Implicit("component images"),
-            "custom component images are not imported: machines run the Kubernetes components from their OS image",
+            "custom component images are not imported: machines run the Kubernetes components \
+             from their OS image",
             "to pull the components from a registry, set cluster.image, as gen config --image does",
         );
     }

@@ -37,13 +37,18 @@ pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState
                 Some(text) => state.draft.set(to.key(config_field), text, item.origin),
                 None => state.record_skipped(
                     &item.origin,
-                    "this disk selector value is a wildcard pattern or an unsupported disk ID, not an exact identifier",
-                    format!("set the install disk's {config_field} to the exact value that machinectl install shows"),
+                    "this disk selector value is a wildcard pattern or an unsupported disk ID, \
+                     not an exact identifier",
+                    format!(
+                        "set the install disk's {config_field} to the exact value that machinectl \
+                         install shows"
+                    ),
                 ),
             }
         }
         for name in ["type", "busPath", "name", "modalias", "uuid"] {
-            let why = "the install disk cannot be selected by type, busPath, name, modalias or uuid";
+            let why =
+                "the install disk cannot be selected by type, busPath, name, modalias or uuid";
             let instead = "use serial, wwn, model or size in machine.install.disk";
             state.skip_unless_default(section.take(name), &[], why, instead);
         }
@@ -111,7 +116,8 @@ fn skip_wipe(item: Option<InputValue>, state: &mut ImportState) {
         item,
         &["false"],
         why,
-        "to overwrite an install disk that contains data, set serial or wwn in machine.install.disk",
+        "to overwrite an install disk that contains data, set serial or wwn in \
+         machine.install.disk",
     );
 }
 
@@ -119,7 +125,8 @@ fn skip_wipe(item: Option<InputValue>, state: &mut ImportState) {
 pub(super) fn import_unattended_install(section: &mut InputSection, state: &mut ImportState) {
     let installer = section.take("installer");
     state.import_section_with(installer, |state, section| {
-        let why = "the Talos installer image is not used: the OS is installed from the machined installer image";
+        let why = "the Talos installer image is not used: the OS is installed from the machined \
+                   installer image";
         state.skip_unless_default(section.take("image"), &[], why, "remove this setting");
     });
     let _ = section.take("reboot");
@@ -152,15 +159,23 @@ pub(super) fn read_disk_selector(
         match expression::parse_disk_selector(&text) {
             Some((disk, rest)) => {
                 for term in rest {
-                    let why = format!("the disk selector condition {term} is ignored: the other conditions identify the disk");
-                    state.record_skipped(&item.origin, &why, "check that the remaining conditions select the right disk");
+                    let why = format!(
+                        "the disk selector condition {term} is ignored: the other conditions \
+                         identify the disk"
+                    );
+                    state.record_skipped(
+                        &item.origin,
+                        &why,
+                        "check that the remaining conditions select the right disk",
+                    );
                 }
                 found = Some((disk, item));
             }
             None => state.record_skipped(
                 &item.origin,
                 "this disk selector expression is not supported",
-                "select the disk by serial, wwn, model, size or path, as machinectl install shows them",
+                "select the disk by serial, wwn, model, size or path, as machinectl install shows \
+                 them",
             ),
         }
     });

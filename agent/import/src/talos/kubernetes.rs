@@ -59,7 +59,10 @@ pub(super) fn import_node_document(
     {
         state.record_note(
             &written.origin,
-            &format!("the Talos config lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes get it by default, so cloud load balancers and MetalLB exclude them"),
+            &format!(
+                "the Talos config lacks the label {EXCLUDE_FROM_LB_LABEL}, but control planes get \
+                 it by default, so cloud load balancers and MetalLB exclude them"
+            ),
             "to remove the label, set cluster.excludeControlPlanesFromLoadBalancers: false",
         );
     }

@@ -342,7 +342,8 @@ pub(super) fn import_vip(
             links.add_virtual_ip(text, ip.origin);
         }
         for name in ["equinixMetal", "hcloud"] {
-            let why = "the control plane's virtual IP cannot be managed through the Equinix Metal or Hetzner Cloud API";
+            let why = "the control plane's virtual IP cannot be managed through the Equinix Metal \
+                       or Hetzner Cloud API";
             state.skip_unless_default(section.take(name), &[], why, "remove this setting");
         }
     });

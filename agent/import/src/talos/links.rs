@@ -28,7 +28,9 @@ const OPTIONAL_FIELDS: &[&str] = &[
 pub(super) const ANY_ETHERNET_NIC: &str = "e*";
 
 /// The hint for a link alias whose selector expression cannot be converted.
-pub(super) const SUPPORTED_NIC_SELECTORS_HINT: &str = "select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address";
+pub(super) const SUPPORTED_NIC_SELECTORS_HINT: &str = "select the NIC by name, by link.driver == \
+                                                       alone, or by mac(link.permanent_addr) == \
+                                                       with the full MAC address";
 
 /// The config fields of virtual interfaces that have a list of member interfaces.
 const KINDS_WITH_MEMBERS: [&str; 3] = ["bond", "bridge", "vrf"];
@@ -273,7 +275,8 @@ impl InterfaceDrafts {
             state.record_note(
                 &ValueOrigin::Implicit("machine.network.interfaces"),
                 "no interface could be imported, so the machine uses DHCP on every NIC",
-                "to avoid DHCP on every NIC, add an interface with the NIC's name or hardwareAddress",
+                "to avoid DHCP on every NIC, add an interface with the NIC's name or \
+                 hardwareAddress",
             );
         }
         if !self.has_link_documents
@@ -286,7 +289,8 @@ impl InterfaceDrafts {
             state.record_note(
                 &origin_label,
                 message,
-                "to avoid DHCP on unlisted NICs, set dhcp or routes on the interface that should have the default route",
+                "to avoid DHCP on unlisted NICs, set dhcp or routes on the interface that should \
+                 have the default route",
             );
             let mut rest = InterfaceDraft::new(origin_label);
             rest.set_selector(Ok(("name", ANY_ETHERNET_NIC.to_owned())));
@@ -416,7 +420,8 @@ impl InterfaceDrafts {
             if member && link.fields.len() > 1 {
                 state.record_skipped(
                     &link.origin,
-                    "this interface entry is not imported, because its NIC is a member of a bond or bridge",
+                    "this interface entry is not imported, because its NIC is a member of a bond \
+                     or bridge",
                     "move the member NIC's settings to its bond or bridge",
                 );
             }
@@ -435,14 +440,15 @@ fn resolve_alias(aliases: &[(String, NicSelection)], name: &str) -> Option<NicSe
     };
     let selection = alias.map(|(_, selection)| selection.clone());
     selection.or_else(|| {
-                let (alias, _) = counted()?;
-                let error = ValueError::new(format!(
-                    "the interface cannot be imported: it uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
-                ));
-                Some(Err(error.with_hint(
-                    "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
-                )))
-            })
+        let (alias, _) = counted()?;
+        let error = ValueError::new(format!(
+            "the interface cannot be imported: it uses the numbered alias {alias}, whose order \
+             depends on the NICs' MAC addresses"
+        ));
+        Some(Err(error.with_hint(
+            "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
+        )))
+    })
 }
 
 /// Whether `name` is an instance of a numbered alias such as `net%d`.
@@ -503,7 +509,8 @@ fn import_virtual_ips(mut all: Vec<(String, ValueOrigin)>, state: &mut ImportSta
         } else if text != first {
             state.record_skipped(
                 &origin,
-                "this address is an additional virtual IP, but control planes hold only one per IP family",
+                "this address is an additional virtual IP, but control planes hold only one per \
+                 IP family",
                 "expose Services with an in-cluster load balancer instead",
             );
         }

@@ -42,7 +42,8 @@ pub(super) fn import_network(
             section.take("kubespan"),
             &[],
             "KubeSpan is not imported: the built-in WireGuard tunnel carries only pod traffic",
-            "set cluster.networkAddon.tunnel to wireguard to encrypt pod traffic; the nodes must reach each other without NAT",
+            "set cluster.networkAddon.tunnel to wireguard to encrypt pod traffic; the nodes must \
+             reach each other without NAT",
         );
     });
 }
@@ -71,19 +72,35 @@ fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut I
             link::import_bridge_settings(section, &mut link, state);
         });
         let port = section.take("bridgePort");
-        state.skip_unless_default(port, &[], "bridge membership is configured on the bridge, not on the port", "add this NIC to the bridge's interfaces");
+        state.skip_unless_default(
+            port,
+            &[],
+            "bridge membership is configured on the bridge, not on the port",
+            "add this NIC to the bridge's interfaces",
+        );
         vlans = state.expect_list(section.take("vlans"));
         for (name, why, instead) in [
             (
                 "ignore",
-                "an unlisted NIC is ignored only if another interface is configured; otherwise every NIC uses DHCP",
+                "an unlisted NIC is ignored only if another interface is configured; otherwise \
+                 every NIC uses DHCP",
                 "list only the network interfaces that the machine should use",
             ),
-            ("dummy", "dummy interfaces are not supported", "create the dummy interface from a pod"),
-            ("wireguard", "WireGuard interfaces are not supported", "set up WireGuard from a pod"),
+            (
+                "dummy",
+                "dummy interfaces are not supported",
+                "create the dummy interface from a pod",
+            ),
+            (
+                "wireguard",
+                "WireGuard interfaces are not supported",
+                "set up WireGuard from a pod",
+            ),
         ] {
             let item = section.take(name);
-            unsupported |= item.as_ref().is_some_and(|item| !item.is_empty() && item.text() != Some("false"));
+            unsupported |= item
+                .as_ref()
+                .is_some_and(|item| !item.is_empty() && item.text() != Some("false"));
             state.skip_unless_default(item, &["false"], why, instead);
         }
     });

@@ -88,7 +88,8 @@ pub(super) fn import_mirror(host: &str, section: &mut InputSection, state: &mut 
     state.skip_unless_default(
         section.take("skipFallback"),
         &["false"],
-        "skipFallback is not supported: containerd always falls back to the upstream registry after the mirrors",
+        "skipFallback is not supported: containerd always falls back to the upstream registry \
+         after the mirrors",
         "block access to the upstream registry with a proxy or firewall",
     );
 }
@@ -168,14 +169,16 @@ fn report_credentials(stored: bool, origin: &ValueOrigin, state: &mut ImportStat
     if stored {
         state.record_note(
             origin,
-            "these registry credentials are imported into the ClusterSecrets, under registries, instead of into the config",
+            "these registry credentials are imported into the ClusterSecrets, under registries, \
+             instead of into the config",
             "no action is needed",
         )
     } else {
         state.record_skipped(
             origin,
             UNUSABLE_AUTH_MESSAGE,
-            "add the username and password to the ClusterSecrets, or a TLS client certificate with its matching key, under a valid registry host",
+            "add the username and password to the ClusterSecrets, or a TLS client certificate \
+             with its matching key, under a valid registry host",
         )
     }
 }

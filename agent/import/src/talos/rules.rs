@@ -119,7 +119,8 @@ pub(super) fn assign_to_interfaces(
             }
             None => state.record_skipped(
                 &origin,
-                "this routing rule is not imported: it must belong to an interface, and no interface has static addresses or a matching route",
+                "this routing rule is not imported: it must belong to an interface, and no \
+                 interface has static addresses or a matching route",
                 ROUTING_RULE_HINT,
             ),
         }

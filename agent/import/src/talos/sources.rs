@@ -110,9 +110,12 @@ fn document_id(item: &InputValue, state: &mut ImportState) -> Option<DocumentId>
     }
     let error = match version {
         Some(machine_config::syntax::API_VERSION) => already_imported_error(),
-        _ if is_json_patch(&item.node) => ValueError::new("the document is a JSON patch, which cannot be imported").with_hint(
-            "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or rewrite it as a strategic merge patch",
-        ),
+        _ if is_json_patch(&item.node) => {
+            ValueError::new("the document is a JSON patch, which cannot be imported").with_hint(
+                "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or \
+                 rewrite it as a strategic merge patch",
+            )
+        }
         _ => foreign_files::foreign_document_error(&item.node).unwrap_or_else(|| {
             let error = ValueError::new("the document is not a Talos machine config");
             error.with_hint("pass a Talos machine config, which has the keys machine: and cluster:")

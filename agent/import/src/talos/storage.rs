@@ -90,7 +90,8 @@ pub(super) fn import_user_volume(
     );
     let system = section.take("filesystem");
     state.import_section_with(system, |state, section| {
-        let why = "a volume's file system cannot be configured: volumes always use ext4 with default options";
+        let why = "a volume's file system cannot be configured: volumes always use ext4 with \
+                   default options";
         state.skip_unless_default(section.take("type"), &["ext4"], why, "no action is needed");
         let quota = section.take("projectQuotaSupport");
         state.skip_unless_default(quota, &["false"], why, "remove this setting");

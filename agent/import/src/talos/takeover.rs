@@ -141,8 +141,10 @@ impl IdentityDocuments {
             None => (self.text(MAIN, older), older.join(".")),
         };
         text.and_then(decode_pem).ok_or_else(|| {
-            ValueError::new(format!("{name} is missing, redacted or not in PEM format"))
-                .with_hint("pass the complete config of a control plane, as printed by: talosctl get machineconfig v1alpha1 -o yaml")
+            ValueError::new(format!("{name} is missing, redacted or not in PEM format")).with_hint(
+                "pass the complete config of a control plane, as printed by: talosctl get \
+                 machineconfig v1alpha1 -o yaml",
+            )
         })
     }
 

@@ -7,7 +7,9 @@ use super::machine::TALOS_SECRETS_SKIPPED_MESSAGE;
 
 const UNSUPPORTED_LINK_MESSAGE: &str = "this network interface type is not supported";
 const CREATE_FROM_POD_HINT: &str = "create the virtual network interface from a pod";
-const KUBELET_SETTING_MESSAGE: &str = "Talos's OOM, CPU partition and workload resource settings are not imported; they are configured through kubelet instead";
+const KUBELET_SETTING_MESSAGE: &str = "Talos's OOM, CPU partition and workload resource settings \
+                                       are not imported; they are configured through kubelet \
+                                       instead";
 
 /// The unsupported documents, as (kinds, reason, alternative).
 const UNSUPPORTED_KINDS: [(&[&str], &str, &str); 34] = [

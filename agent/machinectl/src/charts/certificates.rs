@@ -61,7 +61,10 @@ pub(crate) fn expiry_warning(chart: &Chart, now: jiff::Timestamp) -> Option<Stri
     let end = certificates.map(|facts| facts.not_after).min()?;
     let (name, time) = (&chart.record.name, jiff::Timestamp::from_second(end).ok()?);
     (end - now.as_second() < EXPIRY_WARNING_SECONDS).then(|| {
-        format!("a certificate that chart {name} generated is valid only until {time}; renew it with --renew-chart-certificates {name}")
+        format!(
+            "a certificate that chart {name} generated is valid only until {time}; renew it with \
+             --renew-chart-certificates {name}"
+        )
     })
 }
 

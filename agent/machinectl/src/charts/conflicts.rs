@@ -57,7 +57,8 @@ pub(crate) fn builtin_warning(chart: &Chart, config: &MachineConfig) -> Option<S
         .collect();
     (!replaced.is_empty()).then(|| {
         format!(
-            "chart {} replaces the built-in {}; disable the built-in add-on, or rename the chart's objects",
+            "chart {} replaces the built-in {}; disable the built-in add-on, or rename the \
+             chart's objects",
             chart.record.name,
             replaced.join(", ")
         )

@@ -69,10 +69,14 @@ pub(super) fn stabilize(
 pub(crate) fn rename_warning(old: &Chart, new: &Chart) -> Option<String> {
     let lost = fields_only_in(&old.content, &new.content).join(", ");
     let added = fields_only_in(&new.content, &old.content).join(", ");
-    (!lost.is_empty() && !added.is_empty()).then(|| format!(
-        "chart {}: new values are generated for {added}, and the values of {lost} are not carried over; if this is a rename, restore the name or set the current values in an encrypted values file",
-        new.record.name
-    ))
+    (!lost.is_empty() && !added.is_empty()).then(|| {
+        format!(
+            "chart {}: new values are generated for {added}, and the values of {lost} are not \
+             carried over; if this is a rename, restore the name or set the current values in an \
+             encrypted values file",
+            new.record.name
+        )
+    })
 }
 
 /// Warns about each file or URL in which the random part could not be told from the fixed text.
@@ -82,10 +86,13 @@ pub(super) fn opaque_field_warnings(content: &ChartContent) -> impl Iterator<Ite
             let has_settings = |text: &str| text.trim_end().contains('\n') || text.contains("://");
             field.is_opaque && field.random_parts().any(has_settings)
         });
-        fields.map(|(path, _)| format!(
-            "the whole of [{}]{path} counts as generated, so later changes to its other settings are not applied; set the random value in an encrypted values file",
-            object.id
-        ))
+        fields.map(|(path, _)| {
+            format!(
+                "the whole of [{}]{path} counts as generated, so later changes to its other \
+                 settings are not applied; set the random value in an encrypted values file",
+                object.id
+            )
+        })
     })
 }
 

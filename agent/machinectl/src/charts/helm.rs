@@ -83,7 +83,8 @@ impl<'a> LocalChart<'a> {
             command,
             values,
             HELM_TIMEOUT,
-            "correct the chart or its values; if the chart requires an API such as monitoring.coreos.com/v1, install its CRDs and list the API in apiVersions",
+            "correct the chart or its values; if the chart requires an API such as \
+             monitoring.coreos.com/v1, install its CRDs and list the API in apiVersions",
         )
     }
 }

@@ -81,8 +81,10 @@ pub(super) fn check_built_in_apis(content: &ChartContent, minor: u16) -> Result<
             let message = format!(
                 "the chart renders a {kind} in {api_version}, which Kubernetes 1.{minor} does not serve"
             );
-            return Err(ValueError::new(message)
-                .with_hint("helm template reports removed APIs as available: use a newer chart, or turn the object off in the values"));
+            return Err(ValueError::new(message).with_hint(
+                "helm template reports removed APIs as available: use a newer chart, or turn the \
+                 object off in the values",
+            ));
         }
     }
     Ok(())
@@ -147,8 +149,14 @@ fn check_object(body: &Value) -> Result<(), ValueError> {
     if is_named && maps.iter().all(|map| map.is_object() || map.is_null()) {
         return Ok(());
     }
-    Err(ValueError::new(format!("the chart renders an invalid object: {}", format_kind_and_name(body)))
-        .with_hint("every object needs apiVersion, kind and metadata.name, and its labels and annotations must be mappings"))
+    Err(ValueError::new(format!(
+        "the chart renders an invalid object: {}",
+        format_kind_and_name(body)
+    ))
+    .with_hint(
+        "every object needs apiVersion, kind and metadata.name, and its labels and annotations \
+         must be mappings",
+    ))
 }
 
 fn set_namespace(body: &mut Value, namespace: &str) {
@@ -265,10 +273,13 @@ pub(super) fn revision_job_warnings(content: &ChartContent) -> impl Iterator<Ite
         let name = object.body["metadata"]["name"].as_str().unwrap_or_default();
         object.body["kind"] == "Job" && !is_hook_job(&object.body) && name.ends_with("-1")
     });
-    jobs.map(|job| format!(
-        "{} keeps its name, because the release's revision is always 1; delete the Job before you apply a change to it",
-        job.id
-    ))
+    jobs.map(|job| {
+        format!(
+            "{} keeps its name, because the release's revision is always 1; delete the Job before \
+             you apply a change to it",
+            job.id
+        )
+    })
 }
 
 /// Whether the object gets Helm's release annotations. Helm adopts such an object, and machines

@@ -69,8 +69,18 @@ fn values_merge_as_in_helm_and_reading_the_file_needs_no_chart() {
 
 #[test]
 fn only_install_hooks_are_applied_and_only_namespaced_kinds_get_the_namespace() {
-    let hooks = ["test", "pre-delete", "post-rollback", "pre-upgrade", "pre-install"].map(|hook| {
-        format!("---\n{{apiVersion: batch/v1, kind: Job, metadata: {{name: {hook}, annotations: {{helm.sh/hook: {hook}}}}}}}\n")
+    let hooks = [
+        "test",
+        "pre-delete",
+        "post-rollback",
+        "pre-upgrade",
+        "pre-install",
+    ]
+    .map(|hook| {
+        format!(
+            "---\n{{apiVersion: batch/v1, kind: Job, metadata: {{name: {hook}, annotations: \
+             {{helm.sh/hook: {hook}}}}}}}\n"
+        )
     });
     let text = "{apiVersion: v1, kind: Namespace, metadata: {name: duplicate, name: a}}\n"
         .to_owned()
@@ -112,7 +122,8 @@ fn generated_password_survives_changes_around_it_and_reaches_new_fields() {
 fn random_checksum_changes_only_with_the_data() {
     let template = |host: &str| {
         config_map(&format!("password: RANDOM, host: {host}"))
-            + "---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: a}, spec: {template: {metadata: {annotations: {sum: RANDOM}}}}}"
+            + "---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: a}, spec: {template: \
+               {metadata: {annotations: {sum: RANDOM}}}}}"
     };
     let old = render(&template("a"), &"a".repeat(64), None);
     let [same, changed] =

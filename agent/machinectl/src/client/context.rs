@@ -186,13 +186,18 @@ impl Contexts {
         let Some(name) = requested.or(self.current_name()) else {
             return match self.contexts.as_slice() {
                 [only] => Ok(only),
-                [] => Err(
-                    Failure::usage(format!("no context is defined in {}", self.path.display())).with_next_step(
-                        "create a cluster with machinectl gen config …, or add an existing one with machinectl context add",
-                    ),
-                ),
-                _ => Err(Failure::usage("several contexts exist, but none is set as the current context")
-                    .with_next_step("machinectl context use NAME")),
+                [] => Err(Failure::usage(format!(
+                    "no context is defined in {}",
+                    self.path.display()
+                ))
+                .with_next_step(
+                    "create a cluster with machinectl gen config …, or add an existing one with \
+                     machinectl context add",
+                )),
+                _ => Err(Failure::usage(
+                    "several contexts exist, but none is set as the current context",
+                )
+                .with_next_step("machinectl context use NAME")),
             };
         };
         self.find(name).ok_or_else(|| {

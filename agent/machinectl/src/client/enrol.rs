@@ -18,7 +18,8 @@ use crate::failure::{Failure, FailureKind};
 pub fn parse_code(text: &str) -> Result<EnrolmentCode, Failure> {
     EnrolmentCode::parse(text).map_err(|error| {
         Failure::usage(format!("invalid enrolment code: {error}")).with_next_step(
-            "type the enrolment code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX",
+            "type the enrolment code exactly as the machine's console shows it: \
+             XXXXX-XXXXX-XXXXX-XXXXX",
         )
     })
 }
@@ -53,7 +54,10 @@ pub async fn connect_with_code(
         return Err(Failure::failed(format!(
             "cannot use an enrolment code: {target} already has a config"
         ))
-        .with_next_step("an enrolment code is only for a machine's first config: omit --code to replace the existing config"));
+        .with_next_step(
+            "an enrolment code is only for a machine's first config: omit --code to replace the \
+             existing config",
+        ));
     }
     let proof = code
         .compute_proof(

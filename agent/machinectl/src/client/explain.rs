@@ -61,7 +61,10 @@ pub fn connect_timeout_failure(target: &Target, waited: Duration) -> Failure {
         "{target} did not respond to the connection attempt within {}",
         time::format_duration(waited)
     ))
-    .with_next_step("check that the machine is on, that the address is correct, and that no firewall blocks the machine API port")
+    .with_next_step(
+        "check that the machine is on, that the address is correct, and that no firewall blocks \
+         the machine API port",
+    )
 }
 
 /// Returns the failure for an API call that timed out.
@@ -149,36 +152,46 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
             Failure::not_permitted(format!("{target}: the machine's certificate has expired"))
-                .with_next_step("check the clocks of this computer and the machine. Machines renew their \
+                .with_next_step(
+                    "check the clocks of this computer and the machine. Machines renew their \
                  certificates automatically, but a worker must reach a control plane on port \
-                 50000 to get its certificate signed")
+                 50000 to get its certificate signed",
+                )
         }
         E::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
-            Failure::not_permitted(format!("{target}: the machine's certificate is not valid yet"))
-                .with_next_step("compare the clocks of this computer and the machine: a certificate that is not valid yet means that one of them is wrong")
+            Failure::not_permitted(format!(
+                "{target}: the machine's certificate is not valid yet"
+            ))
+            .with_next_step(
+                "compare the clocks of this computer and the machine: a certificate that is not \
+                 valid yet means that one of them is wrong",
+            )
         }
         E::InvalidCertificate(C::NotValidForName | C::NotValidForNameContext { .. }) => {
             Failure::not_permitted(format!(
-                "{target}: the machine belongs to this cluster, but its certificate is not valid for the name {}",
+                "{target}: the machine belongs to this cluster, but its certificate is not valid \
+                 for the name {}",
                 target.server_name()
             ))
             .with_next_step("use the hostname from the machine's config: -n HOSTNAME=ADDRESS")
         }
         E::AlertReceived(alert) => alert_received(target, *alert),
-        E::InvalidMessage(_) | E::InappropriateHandshakeMessage { .. } => {
-            Failure::unreachable(format!("{target}: the server on that port does not use TLS"))
-                .with_next_step("check that this is the machine API port, which is 50000 unless it is forwarded")
-        }
-        E::NoApplicationProtocol => {
-            Failure::unreachable(format!("{target}: the server on that port is not a machine API"))
-        }
-        E::General(why) if why == tls::UNEXPECTED_INSTALLER_CERT_MESSAGE => {
-            Failure::failed(format!("{target}: the machine booted from an installer image and has no config yet"))
-                .with_next_step(command!(
-                    "machinectl install -n {} -f FILE",
-                    format!("{}={}", target.label(), target.address())
-                ))
-        }
+        E::InvalidMessage(_) | E::InappropriateHandshakeMessage { .. } => Failure::unreachable(
+            format!("{target}: the server on that port does not use TLS"),
+        )
+        .with_next_step(
+            "check that this is the machine API port, which is 50000 unless it is forwarded",
+        ),
+        E::NoApplicationProtocol => Failure::unreachable(format!(
+            "{target}: the server on that port is not a machine API"
+        )),
+        E::General(why) if why == tls::UNEXPECTED_INSTALLER_CERT_MESSAGE => Failure::failed(
+            format!("{target}: the machine booted from an installer image and has no config yet"),
+        )
+        .with_next_step(command!(
+            "machinectl install -n {} -f FILE",
+            format!("{}={}", target.label(), target.address())
+        )),
         other => Failure::failed(format!("{target}: TLS error: {other}")),
     }
 }
@@ -187,7 +200,8 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
     use AlertDescription as A;
     match alert {
         A::CertificateExpired => Failure::not_permitted(format!(
-            "{target}: according to the machine's clock, your client certificate has expired or is not valid yet"
+            "{target}: according to the machine's clock, your client certificate has expired or \
+             is not valid yet"
         ))
         .with_next_step(
             "your client certificate is valid according to this computer's clock, so either that \
@@ -203,16 +217,21 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
         | A::UnsupportedCertificate => Failure::not_permitted(format!(
             "{target}: the machine rejected your client certificate"
         ))
-        .with_next_step("check that --context is the right one for this machine: machinectl context list; if the machine CA has been rotated, create the context again from the new secrets"),
+        .with_next_step(
+            "check that --context is the right one for this machine: machinectl context list; if \
+             the machine CA has been rotated, create the context again from the new secrets",
+        ),
         A::ProtocolVersion => Failure::unreachable(format!(
             "{target}: the server on that port does not support TLS 1.3"
         )),
-        A::NoApplicationProtocol => {
-            Failure::unreachable(format!("{target}: the server on that port is not a machine API"))
-        }
+        A::NoApplicationProtocol => Failure::unreachable(format!(
+            "{target}: the server on that port is not a machine API"
+        )),
         other => {
             let name = other.as_str().unwrap_or("an unknown TLS alert");
-            Failure::unreachable(format!("{target}: the machine closed the TLS connection: {name}"))
+            Failure::unreachable(format!(
+                "{target}: the machine closed the TLS connection: {name}"
+            ))
         }
     }
 }
@@ -230,9 +249,12 @@ fn connection_lost(
         // In TLS 1.3 the client completes its handshake before the server checks the client
         // certificate, so a rejection looks like an early close.
         return Failure::not_permitted(format!(
-            "{target}: the machine closed the connection before responding, which usually means that it rejected your client certificate"
+            "{target}: the machine closed the connection before responding, which usually means \
+             that it rejected your client certificate"
         ))
-        .with_next_step("check that --context is the right one for this machine: machinectl context list");
+        .with_next_step(
+            "check that --context is the right one for this machine: machinectl context list",
+        );
     }
     Failure::unreachable(format!(
         "{target}: {operation}: the connection to the machine API was lost"
@@ -287,14 +309,22 @@ pub fn grpc_error(
         Code::PermissionDenied | Code::Unauthenticated => {
             Failure::not_permitted(format!("{label}: {verb} is not permitted: {message}"))
         }
-        Code::Unimplemented => Failure { unimplemented: true, ..Failure::failed(format!("{label}: the machine does not support {verb}")).with_next_step(
-            "either the machine is in maintenance mode with no config yet (send one with apply-config), or it runs an older agent",
-        ) },
+        Code::Unimplemented => Failure {
+            unimplemented: true,
+            ..Failure::failed(format!("{label}: the machine does not support {verb}"))
+                .with_next_step(
+                    "either the machine is in maintenance mode with no config yet (send one with \
+                     apply-config), or it runs an older agent",
+                )
+        },
         Code::Unavailable | Code::DeadlineExceeded => {
             Failure::unreachable(format!("{label}: {verb}: {message}"))
         }
         Code::ResourceExhausted => Failure::failed(format!("{label}: {verb}: {message}"))
-            .with_next_step("wait and try again; machinectl health shows whether a disk or other resource is full"),
+            .with_next_step(
+                "wait and try again; machinectl health shows whether a disk or other resource is \
+                 full",
+            ),
         _ if message.is_empty() => {
             Failure::failed(format!("{label}: {verb}: {}", status.code().description()))
         }

@@ -81,8 +81,13 @@ pub fn expires_soon(facts: &CertificateFacts, now: i64) -> bool {
 
 fn machine_ca(secrets: &ClusterSecrets) -> Result<CertificateAuthority, Failure> {
     secrets.signing_ca(CaKind::Machine).ok_or_else(|| {
-        Failure::refused("cannot issue a certificate: the secrets do not include the machine CA's private key; they may be a worker's secrets")
-            .with_next_step("use the cluster's full secrets file, which includes the machine CA's private key")
+        Failure::refused(
+            "cannot issue a certificate: the secrets do not include the machine CA's private key; \
+             they may be a worker's secrets",
+        )
+        .with_next_step(
+            "use the cluster's full secrets file, which includes the machine CA's private key",
+        )
     })
 }
 
@@ -229,6 +234,11 @@ mod tests {
             "{hint}"
         );
         let (context, facts) = context_with_certificate(ClientRole::Admin, 365);
-        assert!(client_certificate_renewal_hint(&context, &facts).starts_with("issue a new client certificate from the cluster's secrets: machinectl context add demo --secrets"));
+        assert!(
+            client_certificate_renewal_hint(&context, &facts).starts_with(
+                "issue a new client certificate from the cluster's secrets: machinectl context \
+                 add demo --secrets"
+            )
+        );
     }
 }

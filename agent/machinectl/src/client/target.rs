@@ -162,10 +162,13 @@ pub fn resolve_targets(
         targets.push(target);
     }
     if targets.is_empty() {
-        return Err(
-            Failure::usage("no target machine: the context has no nodes and -n was not given")
-                .with_next_step("pass -n NAME=HOST, or save the node in the context: machinectl context add … -n NAME=HOST"),
-        );
+        return Err(Failure::usage(
+            "no target machine: the context has no nodes and -n was not given",
+        )
+        .with_next_step(
+            "pass -n NAME=HOST, or save the node in the context: machinectl context add … -n \
+             NAME=HOST",
+        ));
     }
     Ok(targets)
 }

@@ -72,7 +72,8 @@ pub fn subnet_problems(
         let capacity = 1_usize << node_prefix_len.saturating_sub(net.prefix_len()).min(16);
         if nodes > capacity {
             problems.push(format!(
-                "the pod subnet {net} is too small for {nodes} nodes: it fits {capacity} nodes with a /{node_prefix_len} each"
+                "the pod subnet {net} is too small for {nodes} nodes: it fits {capacity} nodes \
+                 with a /{node_prefix_len} each"
             ));
         }
     }

@@ -52,7 +52,8 @@ impl ClusterChecks {
                 .is_some_and(|ip| !config.is_allowed_node_ip(ip))
         {
             self.warnings.insert(format!(
-                "{}: the address of {name} is outside machine.nodeAddress.subnets, but the other machines will use it; set nodeIP",
+                "{}: the address of {name} is outside machine.nodeAddress.subnets, but the other \
+                 machines will use it; set nodeIP",
                 machine.location
             ));
         }
@@ -94,8 +95,11 @@ impl ClusterChecks {
             let rendered = definition.render(entry, cluster_id).ok();
             if addresses_of(entry, rendered.as_ref().map(|one| &one.config)).is_endpoint(endpoint) {
                 warnings.insert(format!(
-                    "{}: the Kubernetes API endpoint {endpoint} points at {}, which is {}; {MOVE_ENDPOINT_HINT}",
-                    entry.location, entry.name, entry.state.as_str()
+                    "{}: the Kubernetes API endpoint {endpoint} points at {}, which is {}; \
+                     {MOVE_ENDPOINT_HINT}",
+                    entry.location,
+                    entry.name,
+                    entry.state.as_str()
                 ));
                 self.removed_endpoints.insert(entry.name.clone());
             }

@@ -19,7 +19,8 @@ fn ensure_no_clash(bundle: &ConfigBundle, other: &ConfigBundle) -> Result<(), Fa
             other.config.hostname()
         ))
         .with_next_step(
-            "give each machine a unique name and address; --patch NAME=FILE patches a single machine",
+            "give each machine a unique name and address; --patch NAME=FILE patches a single \
+             machine",
         )),
         None => Ok(()),
     }
@@ -74,7 +75,8 @@ pub(crate) fn check_same_cluster_and_settings(
         for bundle in all.iter().filter(names) {
             for what in machine_config::duplicate_hostname_and_ips(&bundle.config, &old.config) {
                 crate::tell!(
-                    "warning: {what} is used by both machine {} and the existing config {}; if the machine in that file no longer exists, delete the file",
+                    "warning: {what} is used by both machine {} and the existing config {}; if \
+                     the machine in that file no longer exists, delete the file",
                     bundle.config.hostname(),
                     path.display()
                 );
@@ -86,7 +88,8 @@ pub(crate) fn check_same_cluster_and_settings(
                 path.display()
             );
             return Err(Failure::usage(message).with_next_step(
-                "choose another directory with -o; to add machines to that cluster, pass its secrets with --secrets",
+                "choose another directory with -o; to add machines to that cluster, pass its \
+                 secrets with --secrets",
             ));
         }
         let differences = machine_config::mismatched_cluster_settings(&old.config, &first.config);
@@ -100,8 +103,10 @@ pub(crate) fn check_same_cluster_and_settings(
                 path.display(),
                 lines.join("\n")
             );
-            return Err(Failure::usage(message)
-                .with_next_step("pass the same options that generated the existing config; all machines of a cluster must agree on these settings"));
+            return Err(Failure::usage(message).with_next_step(
+                "pass the same options that generated the existing config; all machines of a \
+                 cluster must agree on these settings",
+            ));
         }
     }
     Ok(())

@@ -29,8 +29,12 @@ impl IncludeReader for DiskReader<'_> {
         ensure_regular_file(path).ok()?;
         let bytes = files::read_up_to_config_limit(path).ok()?;
         is_sops_without_encrypted_values(&String::from_utf8_lossy(&bytes)).then(|| {
-format!("the SOPS file {} has no encrypted value; decrypt the file, and encrypt it again with a rule that selects its fields (no encrypted_regex)", path.display())
-})
+            format!(
+                "the SOPS file {} has no encrypted value; decrypt the file, and encrypt it again \
+                 with a rule that selects its fields (no encrypted_regex)",
+                path.display()
+            )
+        })
     }
 
     fn read(&self, path: &Path) -> Result<IncludedFile, ValueError> {

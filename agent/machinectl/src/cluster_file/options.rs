@@ -88,7 +88,8 @@ pub(super) fn missing_reference_warnings(
                 .all(|machine| machine.name != name)
             {
                 warnings.push(format!(
-                    "{}: rollout.except: the file has no machine named {name}; correct or remove the name",
+                    "{}: rollout.except: the file has no machine named {name}; correct or remove \
+                     the name",
                     option.location
                 ));
             }
@@ -110,10 +111,14 @@ pub(super) fn split_window_warnings(definition: &ClusterDefinition) -> Vec<Strin
                 && !has_times(&first.value)
                 && has_times(&second.value)
         });
-    let warnings = split.map(|[first, second]| format!(
-        "{}: rollout.maintenanceWindows: {} is a window of its own, which lasts all day; if the times apply to it, quote the days and times together, as in \"{},{}\"; otherwise write one window per line",
-        first.location, first.value, first.value, second.value
-    ));
+    let warnings = split.map(|[first, second]| {
+        format!(
+            "{}: rollout.maintenanceWindows: {} is a window of its own, which lasts all day; if \
+             the times apply to it, quote the days and times together, as in \"{},{}\"; otherwise \
+             write one window per line",
+            first.location, first.value, first.value, second.value
+        )
+    });
     warnings.collect()
 }
 

@@ -131,7 +131,8 @@ impl ManagedCluster {
         let next_secrets = secrets_path.map(|path| crate::secrets_file::next_secrets_path(path));
         if let Some(path) = next_secrets.filter(|path| path.exists()) {
             warnings.push(format!(
-                "a key rotation is in progress ({} exists), and a new machine gets the old keys; after adding a machine, run machinectl rotate start again",
+                "a key rotation is in progress ({} exists), and a new machine gets the old keys; \
+                 after adding a machine, run machinectl rotate start again",
                 path.display()
             ));
         }

@@ -64,9 +64,12 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
         }
     };
     if args.mode == ApplyModeArg::Try && args.wait && !args.at_once && targets.len() > 1 {
-        let message = "--mode try --wait supports only one machine: the first machine would revert its config while the command waits for the others";
-        return Err(Failure::usage(message)
-            .with_next_step("try the config on one machine and then apply it to the others, or use --at-once to update all machines in parallel"));
+        let message = "--mode try --wait supports only one machine: the first machine would \
+                       revert its config while the command waits for the others";
+        return Err(Failure::usage(message).with_next_step(
+            "try the config on one machine and then apply it to the others, or use --at-once to \
+             update all machines in parallel",
+        ));
     }
     if !args.dry_run {
         key_rotation::check_control_planes_accept_new_key(session, pairs).await?;
@@ -77,7 +80,8 @@ pub(super) async fn run(common: &GlobalArgs, args: ApplyArgs) -> Result<(), Fail
         let done = fleet::run_sequentially(targets, work).await;
         print_results(&args, &done.outcomes, &done.not_started)?;
         return done.into_result(Some(
-            "when the failed machine is healthy, run the same command again: machines that already have their config are not changed"
+            "when the failed machine is healthy, run the same command again: machines that \
+             already have their config are not changed"
                 .to_owned(),
         ));
     }

@@ -24,11 +24,13 @@ pub(super) async fn run(common: &GlobalArgs, wait: WaitArgs) -> Result<(), Failu
     let connection = session.connect(&target).await?;
     if let Some(bootstrapped) = find_bootstrapped_peer(&session, &target, &connection).await {
         return Err(Failure::refused(format!(
-            "{bootstrapped} has already bootstrapped this cluster, or is about to: {} will join it automatically",
+            "{bootstrapped} has already bootstrapped this cluster, or is about to: {} will join \
+             it automatically",
             target.label()
         ))
         .with_next_step(command!(
-            "to see what the machine is waiting for: machinectl status -n {}; to recover a lost cluster: machinectl etcd recover --dry-run -n {}",
+            "to see what the machine is waiting for: machinectl status -n {}; to recover a lost \
+             cluster: machinectl etcd recover --dry-run -n {}",
             session.node_flag_value(&target),
             bootstrapped
         )));

@@ -185,7 +185,8 @@ async fn diff(session: &Session, old: Option<u64>, new: Option<u64>) -> Result<(
             None => previous_generation(&list_generations(&link).await?, newer.generation)
                 .ok_or_else(|| {
                     Failure::failed(format!(
-                        "{}: there is nothing to diff against: no config older than generation {} is stored",
+                        "{}: there is nothing to diff against: no config older than generation {} \
+                         is stored",
                         target.label(),
                         newer.generation
                     ))

@@ -177,7 +177,10 @@ async fn forfeit(session: &Session) -> Result<(), Failure> {
     .await;
     let lines: String = fleet::successes(&outcomes)
         .map(|(node, leader)| match leader.as_str() {
-            "" => format!("{node}: etcd leadership was not transferred: this member is not the leader, or no other member can take over\n"),
+            "" => format!(
+                "{node}: etcd leadership was not transferred: this member is not the leader, or \
+                 no other member can take over\n"
+            ),
             leader => format!("{node}: {leader} is now the etcd leader\n"),
         })
         .collect();

@@ -74,7 +74,8 @@ fn ensure_secrets_unused(path: &Path) -> Result<(), Failure> {
         .find(|(_, bundle)| bundle.config.cluster_id() == id);
     match dependent {
         Some((config, _)) => Err(Failure::usage(format!(
-            "refusing to replace {}: it holds the secrets of the cluster that {} belongs to, and no machine can be added to that cluster without them",
+            "refusing to replace {}: it holds the secrets of the cluster that {} belongs to, and \
+             no machine can be added to that cluster without them",
             path.display(),
             config.display()
         ))

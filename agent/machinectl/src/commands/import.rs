@@ -74,8 +74,11 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     let sources = read_sources(&args.files)?;
     if args.place.output.as_deref() == Some(Path::new("-")) {
         let Some(path) = &args.place.secrets else {
-            return Err(Failure::usage("printing the imported config to standard output requires the cluster's secrets, because the cluster ID is derived from them")
-                .with_next_step("add --secrets FILE; create the file with machinectl gen secrets"));
+            return Err(Failure::usage(
+                "printing the imported config to standard output requires the cluster's secrets, \
+                 because the cluster ID is derived from them",
+            )
+            .with_next_step("add --secrets FILE; create the file with machinectl gen secrets"));
         };
         let imported = import_with_secrets(
             &sources,
@@ -111,7 +114,8 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     if !args.place.force && path.symlink_metadata().is_ok() {
         return Err(
             Failure::usage(format!("{} already exists", path.display())).with_next_step(
-                "choose another output directory with -o, or pass --force to replace the existing config file",
+                "choose another output directory with -o, or pass --force to replace the existing \
+                 config file",
             ),
         );
     }
@@ -225,7 +229,8 @@ fn print_default_notes(args: &ImportKubeadmArgs, tool: &SourceTool, config: &Mac
             .map(ToString::to_string)
             .collect();
         crate::tell!(
-            "note: using the built-in pod network with subnet {}; pass --network-addon none if you install Calico, Cilium or another CNI plugin",
+            "note: using the built-in pod network with subnet {}; pass --network-addon none if \
+             you install Calico, Cilium or another CNI plugin",
             ranges.join(",")
         );
     }
@@ -246,11 +251,13 @@ fn print_default_notes(args: &ImportKubeadmArgs, tool: &SourceTool, config: &Mac
         );
         match own {
             Some(own) => crate::tell!(
-                "warning: the Kubernetes API endpoint {ip} is not this machine's address ({own}): it must belong to a load balancer; otherwise pass {vip_hint}"
+                "warning: the Kubernetes API endpoint {ip} is not this machine's address ({own}): \
+                 it must belong to a load balancer; otherwise pass {vip_hint}"
             ),
             // The input does not contain the machine's address.
             None => crate::tell!(
-                "note: the Kubernetes API endpoint {ip} is assumed to be this machine's address or a load balancer's; if it is neither, pass {vip_hint}"
+                "note: the Kubernetes API endpoint {ip} is assumed to be this machine's address \
+                 or a load balancer's; if it is neither, pass {vip_hint}"
             ),
         }
     }
@@ -264,8 +271,13 @@ fn import_options(
     let mut files = BTreeMap::new();
     for text in &args.brought {
         let Some((path, file)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--file {text} is not in the form PATH=FILE"))
-                .with_next_step("write PATH=FILE, where PATH is the path on the old machine and FILE is the local copy"));
+            return Err(
+                Failure::usage(format!("--file {text} is not in the form PATH=FILE"))
+                    .with_next_step(
+                        "write PATH=FILE, where PATH is the path on the old machine and FILE is \
+                         the local copy",
+                    ),
+            );
         };
         files.insert(path.to_owned(), files::read_text(Path::new(file))?);
     }

@@ -163,8 +163,10 @@ fn parse_disk_selector(text: &str) -> Result<DiskSelector, Failure> {
         return Ok(disk);
     }
     let usage = || {
-        Failure::usage(format!("--disk {text} is not a valid disk selector"))
-            .with_next_step("specify the install disk as a device path, or as a comma-separated list of serial=, wwn=, model=, size= or path=")
+        Failure::usage(format!("--disk {text} is not a valid disk selector")).with_next_step(
+            "specify the install disk as a device path, or as a comma-separated list of serial=, \
+             wwn=, model=, size= or path=",
+        )
     };
     for part in text.split(',') {
         let (key, value) = part.split_once('=').ok_or_else(usage)?;

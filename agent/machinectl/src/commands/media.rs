@@ -117,7 +117,8 @@ pub(super) fn write_custom_installer_image(args: &CreateInstallerImageArgs) -> R
     }
     if args.renew {
         crate::tell!(
-            "this installer image reinstalls any machine that boots from it and has an older version installed: boot one control plane at a time"
+            "this installer image reinstalls any machine that boots from it and has an older \
+             version installed: boot one control plane at a time"
         );
     }
     if args.downgrade {
@@ -157,7 +158,8 @@ fn read_machine_arg(text: &str) -> Result<(EmbeddedConfig, String), Failure> {
         }
         Some((_, machine)) if is_placeholder_id(machine) => {
             return Err(Failure::usage(format!(
-                "--machine {text}: {:?} is a placeholder that many mainboards report instead of a real serial number or UUID",
+                "--machine {text}: {:?} is a placeholder that many mainboards report instead of a \
+                 real serial number or UUID",
                 machine.trim()
             ))
             .with_next_step("identify the machine by the MAC address of one of its NICs"));
@@ -166,15 +168,21 @@ fn read_machine_arg(text: &str) -> Result<(EmbeddedConfig, String), Failure> {
             return Err(Failure::usage(format!(
                 "--machine {text}: {machine} is not a valid MAC address"
             ))
-            .with_next_step("write the MAC address as six pairs of hexadecimal digits, such as 52:54:00:ab:cd:01"));
+            .with_next_step(
+                "write the MAC address as six pairs of hexadecimal digits, such as \
+                 52:54:00:ab:cd:01",
+            ));
         }
         Some((file, machine)) => (file, Some(machine.to_owned())),
         None => (text, None),
     };
     let mut read = documents::read_configs(&[PathBuf::from(file)], None)?;
-    let document = read
-        .pop()
-        .ok_or_else(|| Failure::failed("the file given with --machine contains no machine config to embed in the installer image"))?;
+    let document = read.pop().ok_or_else(|| {
+        Failure::failed(
+            "the file given with --machine contains no machine config to embed in the installer \
+             image",
+        )
+    })?;
     if document.bundle.secrets.is_none() {
         return Err(
             Failure::refused(format!("{file} contains no ClusterSecrets document"))

@@ -280,7 +280,8 @@ async fn replace(session: &Session, args: &ReplaceRaidDiskArgs) -> Result<(), Fa
 fn confirm(serial: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(
-            "erasing a disk cannot be undone and needs confirmation, but standard input is not a terminal",
+            "erasing a disk cannot be undone and needs confirmation, but standard input is not a \
+             terminal",
         )
         .with_next_step("to confirm without a prompt, run the same command with --yes"));
     }

@@ -120,7 +120,8 @@ pub(super) async fn run(common: &GlobalArgs, args: SupportBundleArgs) -> Result<
     archive.write_tar_gz(&folder, now.as_second(), file)?;
     files::print_to_stdout(&format!("{}\n", path.display()))?;
     crate::tell!(
-        "known secrets and values that look like secrets were removed from the archive; names and addresses were not. Start with its summary.txt"
+        "known secrets and values that look like secrets were removed from the archive; names and \
+         addresses were not. Start with its summary.txt"
     );
     match health::failure_kind_if_all_failed(&machines) {
         Some(kind) => Err(Failure::new(
@@ -166,7 +167,8 @@ impl ProgressLog {
 fn skipped_for_role(role: ClientRole) -> Option<&'static str> {
     match role {
         ClientRole::Reader => Some(
-            "not collected: host checks, disk usage and logs, which require the operator role; configs and kubectl output, which require the admin role",
+            "not collected: host checks, disk usage and logs, which require the operator role; \
+             configs and kubectl output, which require the admin role",
         ),
         ClientRole::Operator => {
             Some("not collected: configs and kubectl output, which require the admin role")

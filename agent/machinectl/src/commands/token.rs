@@ -187,7 +187,8 @@ async fn delete(common: &GlobalArgs, wanted: &[String]) -> Result<(), Failure> {
         let id = text.split_once('.').map_or(text.as_str(), |(id, _)| id);
         is_token_id(id).then(|| id.to_owned()).ok_or_else(|| {
             Failure::usage(
-                "invalid bootstrap token ID: the ID is the token's first six characters, each a-z or 0-9",
+                "invalid bootstrap token ID: the ID is the token's first six characters, each a-z \
+                 or 0-9",
             )
             .with_next_step("machinectl token list")
         })

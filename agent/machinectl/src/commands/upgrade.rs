@@ -116,8 +116,10 @@ pub(super) async fn run(common: &GlobalArgs, args: UpgradeArgs) -> Result<(), Fa
             "nothing was changed, because the upgrade to version {version} failed the preflight checks on some machines:\n  {}",
             blockers.join("\n  ")
         );
-        return Err(Failure::refused(message)
-            .with_next_step("fix the problems listed above, or leave those machines out of -n to upgrade only the others"));
+        return Err(Failure::refused(message).with_next_step(
+            "fix the problems listed above, or leave those machines out of -n to upgrade only the \
+             others",
+        ));
     }
     for (name, queried) in fleet::successes(&rest).filter(|_| !args.downgrade) {
         let running = &queried.system.running;
@@ -208,7 +210,10 @@ async fn query_candidate(link: &ApiConnection) -> Result<UpgradeCandidate, Failu
             "{}: the installed OS does not support in-place upgrades",
             link.target()
         ))
-        .with_next_step("reinstall the machine with the new version from an installer image; see docs/operations/reinstall.md")
+        .with_next_step(
+            "reinstall the machine with the new version from an installer image; see \
+             docs/operations/reinstall.md",
+        )
     })?;
     Ok(UpgradeCandidate {
         role: version.role,
@@ -378,8 +383,10 @@ async fn switch_slot(
                 "{target}: OS version {version} did not pass its health checks within {} of the reboot request",
                 time::format_duration(timeout.duration)
             );
-            return Err(Failure::unreachable(message)
-                .with_next_step("see the failing checks with machinectl status; if they keep failing, the machine rolls back automatically"));
+            return Err(Failure::unreachable(message).with_next_step(
+                "see the failing checks with machinectl status; if they keep failing, the machine \
+                 rolls back automatically",
+            ));
         }
     }
     // Wait for readiness only if the machine was ready before. It may have been unhealthy already,
@@ -487,7 +494,10 @@ fn report_results(
     let next = (!nodes.is_empty()).then(|| {
         let resume_command =
             resume_command + &command!(" -n {}", nodes.join(",")) + &power.drain.as_flags();
-        format!("when you have found the cause of the failure, continue with the remaining machines: {resume_command}")
+        format!(
+            "when you have found the cause of the failure, continue with the remaining machines: \
+             {resume_command}"
+        )
     });
     done.into_result(next)
 }

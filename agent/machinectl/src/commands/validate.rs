@@ -205,7 +205,8 @@ fn collect_warnings(
         for what in machine_config::duplicate_hostname_and_ips(config, &other.bundle.config) {
             let path = other.path.display();
             found.push(format!(
-                "{what} is also used by the machine config {path}, but must be unique to each machine"
+                "{what} is also used by the machine config {path}, but must be unique to each \
+                 machine"
             ));
         }
     }
@@ -214,7 +215,8 @@ fn collect_warnings(
             machine_config::mismatched_cluster_settings(&first.bundle.config, config)
         {
             found.push(format!(
-                "{field} is {other} here, but {one} in {}; all machines of a cluster must agree on it",
+                "{field} is {other} here, but {one} in {}; all machines of a cluster must agree \
+                 on it",
                 first.path.display()
             ));
         }

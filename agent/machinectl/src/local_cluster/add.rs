@@ -94,9 +94,12 @@ fn find_or_create_machine(state: &mut LocalCluster, name: &str) -> Result<LocalM
         && !name.ends_with('-')
         && !["cluster", "secrets", "localhost"].contains(&name);
     if !is_valid {
-        return Err(Failure::usage(format!("invalid machine name `{name}`")).with_next_step(
-            "use a name such as w2: up to 63 lowercase letters, digits and inner `-`, with a letter first",
-        ));
+        return Err(
+            Failure::usage(format!("invalid machine name `{name}`")).with_next_step(
+                "use a name such as w2: up to 63 lowercase letters, digits and inner `-`, with a \
+                 letter first",
+            ),
+        );
     }
     if state.machines.len() >= MAX_MACHINES {
         return Err(Failure::usage(format!(

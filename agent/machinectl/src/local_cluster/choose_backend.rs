@@ -84,10 +84,13 @@ fn backend_for_flags(args: &CreateClusterArgs) -> Result<BackendChoice, Failure>
     match (args.backend, vm_flag, args.uplink) {
         (BackendChoice::Qemu, _, true) => Err(Failure::usage("virtual machines have no uplink")
             .with_next_step("omit --uplink, or use --backend container")),
-        (BackendChoice::Container, Some(flag), _) | (_, Some(flag), true) => Err(Failure::usage(
-            format!("{flag} does not apply to container machines, which use the host's kernel, memory and CPUs"),
-        )
-        .with_next_step(format!("omit {flag}, or use --backend qemu"))),
+        (BackendChoice::Container, Some(flag), _) | (_, Some(flag), true) => {
+            Err(Failure::usage(format!(
+                "{flag} does not apply to container machines, which use the host's kernel, memory \
+                 and CPUs"
+            ))
+            .with_next_step(format!("omit {flag}, or use --backend qemu")))
+        }
         (_, Some(_), false) => Ok(BackendChoice::Qemu),
         (_, None, true) => Ok(BackendChoice::Container),
         (choice, None, false) => Ok(choice),

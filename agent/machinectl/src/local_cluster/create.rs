@@ -62,7 +62,8 @@ pub(crate) async fn create_or_resume(
         Some(cluster_files) => {
             progress.print_if_changed(
                 "folder",
-                "the cluster's directory already exists: resuming the interrupted creation, with its original image and Kubernetes version",
+                "the cluster's directory already exists: resuming the interrupted creation, with \
+                 its original image and Kubernetes version",
             );
             cluster_files
         }

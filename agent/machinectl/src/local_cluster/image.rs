@@ -26,8 +26,14 @@ impl NodeImageDirectory {
     /// Opens the image in `folder`, and checks that all required files exist.
     pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
         let unusable = |reason: String| {
-            Failure::usage(format!("cannot use node image {}: {reason}", folder.display()))
-                .with_next_step("build an image with `just image` and pass its directory, or pass an archive from `just archive`: --image IMAGE")
+            Failure::usage(format!(
+                "cannot use node image {}: {reason}",
+                folder.display()
+            ))
+            .with_next_step(
+                "build an image with `just image` and pass its directory, or pass an archive from \
+                 `just archive`: --image IMAGE",
+            )
         };
         let folder = folder
             .canonicalize()
@@ -97,7 +103,10 @@ impl NodeImageDirectory {
             self.folder.display(),
             included.join(" or ")
         ))
-        .with_next_step("omit --kubernetes-version, or use a node image that includes the requested Kubernetes version"))
+        .with_next_step(
+            "omit --kubernetes-version, or use a node image that includes the requested \
+             Kubernetes version",
+        ))
     }
 
     /// Returns the path of the file `name` in the image's directory.

@@ -54,9 +54,13 @@ pub(super) fn create_secrets_configs_and_context(
     let text = generate::generate_secrets_yaml(SystemTime::now()).map_err(|error| {
         Failure::failed(format!("cannot generate the cluster's secrets: {error}"))
     })?;
-    let secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).map_err(|problems| {
-        Failure::failed(format!("cannot parse the secrets that were just generated for the local cluster: {problems}"))
-    })?;
+    let secrets =
+        machine_config::parse_secrets_file(text.expose().as_bytes()).map_err(|problems| {
+            Failure::failed(format!(
+                "cannot parse the secrets that were just generated for the local cluster: \
+                 {problems}"
+            ))
+        })?;
     let (cluster_file, config_files) = match &state.boots {
         Some(boots) => {
             let configs = plan::generate_configs(&state, &secrets, args, version, boots.speed)?;

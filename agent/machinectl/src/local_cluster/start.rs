@@ -100,7 +100,8 @@ fn ensure_can_rejoin(
             machine.name
         );
         return Err(Failure::usage(message).with_next_step(command!(
-            "to start over, run machinectl cluster destroy {}; to rehearse a recovery, start the machine and run machinectl reset",
+            "to start over, run machinectl cluster destroy {}; to rehearse a recovery, start the \
+             machine and run machinectl reset",
             state.name
         )));
     }
@@ -120,8 +121,14 @@ async fn enrol_again(
     let (config, source) = cluster_file::read_config(folder, machine)?;
     let contexts = session::load_contexts()?;
     let context = contexts.find(&state.name).cloned().ok_or_else(|| {
-        Failure::usage(format!("cannot wipe and enrol the machine: context {} does not exist", state.name))
-            .with_next_step("the cluster's context was removed: run machinectl cluster destroy, and create the cluster again")
+        Failure::usage(format!(
+            "cannot wipe and enrol the machine: context {} does not exist",
+            state.name
+        ))
+        .with_next_step(
+            "the cluster's context was removed: run machinectl cluster destroy, and create the \
+             cluster again",
+        )
     })?;
     let nodes = target::resolve_targets(&[], &context.nodes)?;
     let target = nodes.iter().find(|node| node.label() == machine.name);

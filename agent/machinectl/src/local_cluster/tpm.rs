@@ -147,7 +147,8 @@ impl<'a> EmulatedTpm<'a> {
 pub(super) async fn require_tpm(emulator: Emulator) -> Result<(), Failure> {
     if !emulator.supports_tpm() {
         return Err(Failure::usage(format!(
-            "cannot create machines with encrypted disks: QEMU has no TPM that the {} image supports",
+            "cannot create machines with encrypted disks: QEMU has no TPM that the {} image \
+             supports",
             emulator.architecture
         ))
         .with_next_step("omit --encrypt, or use an x86-64 image"));

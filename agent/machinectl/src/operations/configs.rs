@@ -61,7 +61,8 @@ pub(crate) fn match_configs_to_machines(
             .position(|doc| doc.hostname() == target.label());
         let index = index.ok_or_else(|| {
             Failure::usage(format!(
-                "cannot match the target machine to a config: none of the configs has the hostname {}",
+                "cannot match the target machine to a config: none of the configs has the \
+                 hostname {}",
                 target.label()
             ))
         })?;
@@ -81,7 +82,9 @@ pub(crate) fn check_hostname_matches(
         // Two machines with the same hostname would displace each other in the cluster.
         let other = context_nodes.iter().find(|node| node.name == hostname);
         let context_target = other.and_then(|node| node.address.parse::<Target>().ok());
-        return match context_target.filter(|context_target| (&context_target.host, context_target.port) != (&target.host, target.port)) {
+        return match context_target.filter(|context_target| {
+            (&context_target.host, context_target.port) != (&target.host, target.port)
+        }) {
             Some(context_target) => Err(Failure::refused(format!(
                 "config {} is for {hostname}, whose address in the context is {}, not {}",
                 document.path.display(),
@@ -89,7 +92,8 @@ pub(crate) fn check_hostname_matches(
                 target.address()
             ))
             .with_next_step(format!(
-                "check that this is the right config file; if machine {hostname} has a new address, use -n {hostname}={}",
+                "check that this is the right config file; if machine {hostname} has a new \
+                 address, use -n {hostname}={}",
                 target.host
             ))),
             None => Ok(()),
@@ -145,15 +149,21 @@ pub(crate) fn check_keys_of_new_machine(document: &ConfigDocument) -> Result<(),
     let secrets = document.path.with_file_name("secrets.yaml");
     if let Some(kind) = retired_by(&secrets) {
         return Err(Failure::refused(format!(
-            "cannot configure a new machine with {}: according to {}, a rotation has retired its {kind}",
+            "cannot configure a new machine with {}: according to {}, a rotation has retired its \
+             {kind}",
             document.path.display(),
             secrets.display()
         ))
-        .with_next_step("use the config that machinectl rotate finish wrote, or generate the config again with the new secrets; recreate the machine's enrolment bundle, seed or installer image too"));
+        .with_next_step(
+            "use the config that machinectl rotate finish wrote, or generate the config again \
+             with the new secrets; recreate the machine's enrolment bundle, seed or installer \
+             image too",
+        ));
     }
     if retired_by(&next_secrets_path(&secrets)).is_some() {
         crate::tell!(
-            "warning: a rotation is in progress, and {} gets the old keys; run machinectl rotate start again as soon as the machine has joined",
+            "warning: a rotation is in progress, and {} gets the old keys; run machinectl rotate \
+             start again as soon as the machine has joined",
             document.hostname()
         );
     }

@@ -40,7 +40,10 @@ pub(crate) fn read_address_and_enrolment_code(
             "{}: the console log shows no machine waiting for a config with an enrolment code",
             path.display()
         ))
-        .with_next_step("boot the machine from the installer image, and try again when its console shows an enrolment code")
+        .with_next_step(
+            "boot the machine from the installer image, and try again when its console shows an \
+             enrolment code",
+        )
     })?;
     let target: Target = format!("{name}={address}").parse().map_err(|why| {
         Failure::failed(format!(

@@ -254,8 +254,11 @@ async fn connect_when_configured(
     let connected = progress.poll_until_some(subject, POLL_INTERVAL, timeout, query);
     connected.await.ok_or_else(|| {
         let timeout = time::format_duration(timeout);
-        Failure::unreachable(format!("{target}: the machine has accepted its config, but did not respond within {timeout} to receive its extensions"))
-            .with_next_step("when the machine responds, send the files with machinectl extension push")
+        Failure::unreachable(format!(
+            "{target}: the machine has accepted its config, but did not respond within {timeout} \
+             to receive its extensions"
+        ))
+        .with_next_step("when the machine responds, send the files with machinectl extension push")
     })
 }
 

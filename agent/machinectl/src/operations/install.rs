@@ -78,7 +78,11 @@ pub(crate) async fn install_machine(
                     } else if document.is_some_and(ConfigDocument::has_mirror_disk)
                         && !new_plan.disks.is_empty()
                     {
-                        progress.print_if_changed("mirror", "warning: no other disk matches machine.install.mirror, so the mirror starts degraded");
+                        progress.print_if_changed(
+                            "mirror",
+                            "warning: no other disk matches machine.install.mirror, so the mirror \
+                             starts degraded",
+                        );
                     }
                 }
                 plan = new_plan;

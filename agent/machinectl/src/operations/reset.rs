@@ -59,7 +59,11 @@ pub(crate) async fn reset_and_delete_node(
     if !response.node.is_empty() {
         progress.print_if_changed("node", &delete_node(session, all, target, response).await);
     }
-    progress.print_if_changed("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
+    progress.print_if_changed(
+        "reset",
+        "the machine has gone down; it wipes its disks on the next boot and then waits for a \
+         config (see its console)",
+    );
     Ok(())
 }
 

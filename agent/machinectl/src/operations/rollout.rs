@@ -206,7 +206,10 @@ impl ControlPlaneClient {
                     "the rollout did not finish within {}",
                     time::format_duration(follow.timeout)
                 );
-                Err(Failure::unreachable(message).with_next_step("the rollout continues in the cluster; follow it with: machinectl rollout status"))
+                Err(Failure::unreachable(message).with_next_step(
+                    "the rollout continues in the cluster; follow it with: machinectl rollout \
+                     status",
+                ))
             })
     }
 }

@@ -152,7 +152,8 @@ impl ExtensionFiles {
                 releases.is_empty() || releases.iter().any(|one| one.architecture == built_for);
             if !is_kept && file.is_named() {
                 crate::tell!(
-                    "warning: the rollout leaves out {}, because the file is for {built_for} and the rollout has no release for {built_for}",
+                    "warning: the rollout leaves out {}, because the file is for {built_for} and \
+                     the rollout has no release for {built_for}",
                     file.path().display()
                 );
             }

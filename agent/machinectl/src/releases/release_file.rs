@@ -62,8 +62,10 @@ impl ReleaseFile {
                     "release digest mismatch for {}: expected {digest}, but found {found}{cause}",
                     release.display()
                 );
-                return Err(Failure::refused(message)
-                    .with_next_step("check the release's digest with whoever published it, and do not use a release file that does not match"));
+                return Err(Failure::refused(message).with_next_step(
+                    "check the release's digest with whoever published it, and do not use a \
+                     release file that does not match",
+                ));
             }
         }
         let mut opened = read_release(&path).map_err(|why| invalid_release(release, &why))?;

@@ -35,7 +35,9 @@ pub fn describe_web_page(path: &Path) -> Option<String> {
         .into_iter()
         .any(|tag| start.contains(tag));
     (start.starts_with('<') && has_tag).then(|| {
-        "the file is a web page (HTML); use the direct download link, and check whether it needs a login".to_owned()
+        "the file is a web page (HTML); use the direct download link, and check whether it needs a \
+         login"
+            .to_owned()
     })
 }
 

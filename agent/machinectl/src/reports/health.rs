@@ -260,7 +260,8 @@ fn stage_findings(
             (false, _) => reported_next,
             (true, Some(StageVerdict::Acting)) => {
                 command!(
-                    "wait for the machine to finish this reconcile stage: machinectl status --wait -n {}",
+                    "wait for the machine to finish this reconcile stage: machinectl status \
+                     --wait -n {}",
                     node_flag_value
                 )
             }

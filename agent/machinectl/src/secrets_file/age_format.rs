@@ -16,7 +16,9 @@ use crate::files;
 
 const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 
-const IDENTITY_HINT: &str = "set MACHINECTL_IDENTITY to the file with the age private key of one of the recipients, or pass --identity FILE if the command has that option";
+const IDENTITY_HINT: &str = "set MACHINECTL_IDENTITY to the file with the age private key of one \
+                             of the recipients, or pass --identity FILE if the command has that \
+                             option";
 
 /// The properties of an age file that a rewrite preserves.
 #[derive(Debug)]
@@ -106,12 +108,14 @@ impl AgeEnvelope {
             Some(_) => return Err(super::round_trip_failure(path)),
             None => {
                 return Err(Failure::usage(format!(
-                    "you could not decrypt the new secrets for {}: no key in {} is among the --recipient keys",
+                    "you could not decrypt the new secrets for {}: no key in {} is among the \
+                     --recipient keys",
                     path.display(),
                     identity_file.display()
                 ))
                 .with_next_step(crate::command!(
-                    "nothing was changed; pass your own public key as a --recipient. Print it with: age-keygen -y {}",
+                    "nothing was changed; pass your own public key as a --recipient. Print it \
+                     with: age-keygen -y {}",
                     identity_file.display()
                 )));
             }
@@ -133,12 +137,15 @@ impl AgeEnvelope {
                 .collect::<Result<_, _>>()?;
             if distinct.len() < self.recipient_count && !keys.drop_recipients {
                 return Err(Failure::usage(format!(
-                    "cannot encrypt {} again: the file has {} recipients, but --recipient names only {}",
+                    "cannot encrypt {} again: the file has {} recipients, but --recipient names \
+                     only {}",
                     path.display(),
                     self.recipient_count,
                     distinct.len()
                 ))
-                .with_next_step("pass --recipient once for each recipient, or add --drop-recipients"));
+                .with_next_step(
+                    "pass --recipient once for each recipient, or add --drop-recipients",
+                ));
             }
             return Ok(parsed);
         }
@@ -148,7 +155,8 @@ impl AgeEnvelope {
             .and_then(|file| file.to_recipients().ok());
         own_key.ok_or_else(|| {
             Failure::usage(format!(
-                "cannot encrypt {} again: the file has {} recipients, and age does not store their public keys",
+                "cannot encrypt {} again: the file has {} recipients, and age does not store \
+                 their public keys",
                 path.display(),
                 self.recipient_count
             ))
@@ -180,7 +188,8 @@ fn parse_recipient(text: &str) -> Result<Box<dyn Recipient + Send>, Failure> {
 fn read_identities(path: &Path) -> Result<Vec<Secret>, Failure> {
     if crate::key_redaction::has_private_key(&path.to_string_lossy()) {
         return Err(Failure::usage(
-            "--identity, MACHINECTL_IDENTITY or SOPS_AGE_KEY_FILE holds a private key instead of a file name",
+            "--identity, MACHINECTL_IDENTITY or SOPS_AGE_KEY_FILE holds a private key instead of \
+             a file name",
         )
         .with_next_step("save the key in a file, and specify that file's name"));
     }
@@ -196,7 +205,10 @@ fn read_identities(path: &Path) -> Result<Vec<Secret>, Failure> {
             "{} contains no age private key, which is a line that starts with AGE-SECRET-KEY-",
             path.display()
         ))
-        .with_next_step("for an SSH key, a plugin or a passphrase, pipe the secrets: age --decrypt … | machinectl … --secrets -"));
+        .with_next_step(
+            "for an SSH key, a plugin or a passphrase, pipe the secrets: age --decrypt … | \
+             machinectl … --secrets -",
+        ));
     }
     Ok(identities)
 }
@@ -261,5 +273,8 @@ fn damaged(path: &Path, error: &dyn std::fmt::Display) -> Failure {
         path.display(),
         why.split_whitespace().collect::<Vec<_>>().join(" ")
     ))
-    .with_next_step("restore the file from version control; Git must not convert the line endings of a binary age file")
+    .with_next_step(
+        "restore the file from version control; Git must not convert the line endings of a binary \
+         age file",
+    )
 }

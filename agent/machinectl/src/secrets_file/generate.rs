@@ -14,14 +14,15 @@ pub(crate) fn generate_error_to_failure(error: GenerateError) -> Failure {
     match error {
         GenerateError::InvalidConfig { .. }
         | GenerateError::DuplicateHostname { .. }
-        | GenerateError::InvalidPatch { .. } => {
-            Failure::refused(error.to_string())
-        }
+        | GenerateError::InvalidPatch { .. } => Failure::refused(error.to_string()),
         GenerateError::IncompleteSecrets { .. } => Failure::refused(error.to_string())
             .with_next_step(match &error {
                 GenerateError::IncompleteSecrets {
                     missing: "externalEtcd",
-                } => "generate secrets that include the external etcd credentials: gen secrets --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
+                } => {
+                    "generate secrets that include the external etcd credentials: gen secrets \
+                     --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE"
+                }
                 _ => "use a secrets file created by `gen secrets` or `gen config`",
             }),
         GenerateError::Pki(ref cause) => Failure::failed(format!("{error}: {cause}")),
@@ -58,7 +59,9 @@ fn read_secrets_for_configs(path: &Path) -> Result<ClusterSecrets, Failure> {
     let file = SecretsFile::read(path, &SecretsKeyArgs::default())?;
     if file.is_encrypted() {
         crate::tell!(
-            "warning: {} is encrypted, but generated machine configs contain private keys in clear text; do not commit the configs, or use a cluster file instead: machinectl gen cluster --help",
+            "warning: {} is encrypted, but generated machine configs contain private keys in \
+             clear text; do not commit the configs, or use a cluster file instead: machinectl gen \
+             cluster --help",
             path.display()
         );
     }

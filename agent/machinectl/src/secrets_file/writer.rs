@@ -44,7 +44,8 @@ impl SecretsWrite {
             .with_next_step("pass --identity FILE with the private key of one --recipient"));
         }
         crate::tell!(
-            "warning: cannot check that you can decrypt the output, because --identity is missing; keep the old secrets until you have decrypted the new secrets"
+            "warning: cannot check that you can decrypt the output, because --identity is \
+             missing; keep the old secrets until you have decrypted the new secrets"
         );
         Ok(write)
     }

@@ -100,7 +100,8 @@ fn confirm(name: &str) -> Result<(), Failure> {
         .with_next_step("to confirm without a prompt, run the same command with --yes"));
     }
     tell!(
-        "{name} will be drained and removed from the cluster. Its pods lose their emptyDir data, and pods without a controller are not recreated."
+        "{name} will be drained and removed from the cluster. Its pods lose their emptyDir data, \
+         and pods without a controller are not recreated."
     );
     if confirm_by_typing(name) {
         Ok(())

@@ -62,10 +62,15 @@ impl TakeoverSteps<'_> {
         };
         // The account has no permissions, so a failure to delete it must not hide the test's error.
         let _ = kube.delete(&format!("{ACCOUNTS}/{TEST_OBJECT}")).await;
-        Err(Failure::failed(format!("{name} has joined, but failed the test of Secrets and tokens: {}", failure.message))
-            .with_next_step(format!(
-                "keep {name} out of the load balancer and retire no machine; compare importedEncryption and the service account flags with the old control planes and apply again, or undo the join with state: removed"
-            )))
+        Err(Failure::failed(format!(
+            "{name} has joined, but failed the test of Secrets and tokens: {}",
+            failure.message
+        ))
+        .with_next_step(format!(
+            "keep {name} out of the load balancer and retire no machine; compare \
+             importedEncryption and the service account flags with the old control planes and \
+             apply again, or undo the join with state: removed"
+        )))
     }
 }
 

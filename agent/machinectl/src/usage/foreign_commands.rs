@@ -7,7 +7,8 @@ use machine_config::Endpoint;
 
 use crate::failure::Failure;
 
-const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and host, or run your own tools with kubectl debug node/NAME";
+const NO_SHELL_HINT: &str = "machines have no shell or SSH: inspect them with machinectl status, \
+                             logs and host, or run your own tools with kubectl debug node/NAME";
 
 #[rustfmt::skip]
 const COMMAND_HINTS: &[(&[&str], &str)] = &[
@@ -161,8 +162,11 @@ fn talosctl_gen_config(words: &[String]) -> Option<Failure> {
     );
     let rest = rest.iter().map(|text| format!(" {}", shell_quote(text)));
     Some(
-        Failure::usage("gen config takes the cluster name and endpoint as flags, and needs the machines' names")
-            .with_next_step(next + &rest.collect::<String>()),
+        Failure::usage(
+            "gen config takes the cluster name and endpoint as flags, and needs the machines' \
+             names",
+        )
+        .with_next_step(next + &rest.collect::<String>()),
     )
 }
 

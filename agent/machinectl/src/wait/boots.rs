@@ -95,7 +95,8 @@ pub async fn until_rebooted(
                 time::format_duration(timeout.duration)
             );
             return Err(Failure::unreachable(message).with_next_step(
-                "check whether the operation that reboots the machine was cancelled, and why, with: machinectl events",
+                "check whether the operation that reboots the machine was cancelled, and why, \
+                 with: machinectl events",
             ));
         }
         None => {
@@ -166,9 +167,13 @@ pub async fn until_down_for_reset(
                 Ok((status, None)) if status.order.is_none() && failed_polls > 0 => break,
                 Ok(_) => {
                     return Err(Failure::failed(format!(
-                        "{target}: reset operation {operation_id} is no longer in progress, but the machine did not go down"
+                        "{target}: reset operation {operation_id} is no longer in progress, but \
+                         the machine did not go down"
                     ))
-                    .with_next_step("find out why the reset stopped with machinectl status and machinectl events"));
+                    .with_next_step(
+                        "find out why the reset stopped with machinectl status and machinectl \
+                         events",
+                    ));
                 }
                 Err(_) => (next_event, failed_polls) = (0, failed_polls + 1),
             }
@@ -178,15 +183,18 @@ pub async fn until_down_for_reset(
         }
         Ok(())
     };
-    deadline.run(Box::pin(wait_until_down))
+    deadline
+        .run(Box::pin(wait_until_down))
         .await
         .unwrap_or_else(|| {
             let message = format!(
-                "{target}: the machine did not go down for its reset within {}; operation {operation_id} is still in progress",
+                "{target}: the machine did not go down for its reset within {}; operation \
+                 {operation_id} is still in progress",
                 time::format_duration(timeout.duration)
             );
             Err(Failure::unreachable(message).with_next_step(
-                "see what the reset is waiting for with machinectl status, or cancel the reset with machinectl cancel",
+                "see what the reset is waiting for with machinectl status, or cancel the reset \
+                 with machinectl cancel",
             ))
         })
 }

@@ -264,7 +264,8 @@ fn inherit_secrets(
     });
     let merged = merged.ok_or_else(|| {
         Status::failed_precondition(
-            "the submitted config has no ClusterSecrets document, and the machine's current secrets cannot be added to it: include the secrets in the request",
+            "the submitted config has no ClusterSecrets document, and the machine's current \
+             secrets cannot be added to it: include the secrets in the request",
         )
     })?;
     (new.text, new.bundle) = merged;

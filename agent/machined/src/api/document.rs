@@ -70,11 +70,23 @@ pub(super) fn check_config_gives_api_certificate(
 pub(super) fn reject_unsupported_kubernetes(
     mismatch: Option<KubernetesVersionMismatch>,
 ) -> Result<(), Status> {
-    mismatch.map_or(Ok(()), |KubernetesVersionMismatch { reason: why, suggested_version: instead }| {
-        let hint =
-            format!("specify Kubernetes {instead}, or use --mode staged if the machine will boot another image next");
-        Err(convert::config_field_conflict_status("cluster.kubernetesVersion", why, &hint))
-    })
+    mismatch.map_or(
+        Ok(()),
+        |KubernetesVersionMismatch {
+             reason: why,
+             suggested_version: instead,
+         }| {
+            let hint = format!(
+                "specify Kubernetes {instead}, or use --mode staged if the machine will boot \
+                 another image next"
+            );
+            Err(convert::config_field_conflict_status(
+                "cluster.kubernetesVersion",
+                why,
+                &hint,
+            ))
+        },
+    )
 }
 
 /// Runs file I/O or a long computation on a blocking thread, so that it does not stall other

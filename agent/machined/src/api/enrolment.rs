@@ -194,7 +194,8 @@ impl EnrolmentService for EnrolmentHandler {
         let peer = peer_of(&request)?;
         let attempts = self.attempts.as_ref().as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this machine has no enrolment code: it was given an enrolment bundle and authenticates with certificates",
+                "this machine has no enrolment code: it was given an enrolment bundle and \
+                 authenticates with certificates",
             )
         })?;
         let proof = &request.get_ref().proof;
@@ -276,7 +277,8 @@ impl EnrolmentHandler {
     ) -> Result<Response<install::InstallResponses>, Status> {
         let installer = self.installer.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "cannot install because this machine already runs from its disk: send its config with machinectl apply-config",
+                "cannot install because this machine already runs from its disk: send its config \
+                 with machinectl apply-config",
             )
         })?;
         let request = request.into_inner();

@@ -90,7 +90,8 @@ impl KeyRotationApi {
         let entry = self.0.ledger.active_config();
         if entry.is_some_and(|entry| entry.bundle.config.takeover().is_some()) {
             return Err(Status::failed_precondition(
-                "cannot rotate keys while cluster.takeover is set, because the old machines would not trust the new keys; finish the takeover first",
+                "cannot rotate keys while cluster.takeover is set, because the old machines would \
+                 not trust the new keys; finish the takeover first",
             ));
         }
         Ok(())
@@ -275,7 +276,8 @@ fn check_client_keeps_access(
         return Ok(());
     }
     Err(Status::permission_denied(
-        "only a client certificate from the new machine CA may retire the old machine CA: use machinectl rotate finish, which creates that certificate",
+        "only a client certificate from the new machine CA may retire the old machine CA: use \
+         machinectl rotate finish, which creates that certificate",
     ))
 }
 
@@ -284,7 +286,8 @@ fn parse_scope_and_pass(scope: &str, pass: &str) -> Result<(RotationScope, Rotat
         .zip(RotationPass::parse(pass))
         .ok_or_else(|| {
             Status::invalid_argument(
-                "the scope must be machine-api or kubernetes, and the pass must be staged, trust, issue or forget",
+                "the scope must be machine-api or kubernetes, and the pass must be staged, trust, \
+                 issue or forget",
             )
         })
 }

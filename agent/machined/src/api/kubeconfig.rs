@@ -39,7 +39,8 @@ pub(super) fn generate_kubeconfig(
     let lifetime = certificate_lifetime_or_default(lifetime_seconds);
     if lifetime < LIFETIME_LIMITS.0 || lifetime > LIFETIME_LIMITS.1 {
         return Err(Status::invalid_argument(format!(
-            "invalid lifetime for the kubeconfig's certificate: lifetime_seconds is {lifetime_seconds}; it must be between {} and {}, or 0 for one year",
+            "invalid lifetime for the kubeconfig's certificate: lifetime_seconds is \
+             {lifetime_seconds}; it must be between {} and {}, or 0 for one year",
             LIFETIME_LIMITS.0.as_secs(),
             LIFETIME_LIMITS.1.as_secs()
         )));
@@ -58,7 +59,8 @@ pub(super) fn generate_kubeconfig(
         .and_then(|pair| Some((pair, pair.key.as_ref()?)))
         .ok_or_else(|| {
             Status::failed_precondition(
-                "cannot generate a kubeconfig: this machine does not have the private key of the Kubernetes CA",
+                "cannot generate a kubeconfig: this machine does not have the private key of the \
+                 Kubernetes CA",
             )
         })?;
     let group = if config

@@ -82,7 +82,8 @@ pub(super) async fn accept_connections(
             let result = tokio::select! {
                 () = kill.cancelled() => return,
                 () = slot.evicted.cancelled() => {
-                    tracing::debug!("closing the machine API connection from {remote}: its TLS handshake is unfinished and other clients need the slot");
+                    tracing::debug!("closing the machine API connection from {remote}: its TLS \
+                        handshake is unfinished and other clients need the slot");
                     return;
                 }
                 result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, stream, remote)) => result,
@@ -167,7 +168,8 @@ impl ClientConnection {
         let end = Box::pin(async move {
             tokio::select! {
                 () = kill.cancelled_owned() => "the connection was closed because the machine API server stopped",
-                () = authentication_timed_out(watched) => "the machine API connection was closed because the client did not authenticate in time",
+                () = authentication_timed_out(watched) => "the machine API connection was closed \
+                    because the client did not authenticate in time",
                 () = certificate_expired(not_after) => "the machine API connection was closed because the client's certificate has expired",
                 () = revoked => "the machine API connection was closed because the client's certificate has been revoked",
                 () = retired => "the machine API connection was closed because the CA of the client's certificate has been retired",

@@ -141,7 +141,10 @@ pub(super) fn pod_logs_hint(config: &MachineConfig, unit: &str) -> Option<String
     let name = unit.strip_suffix(".service")?;
     let is_addon = matches!(name, "kube-proxy" | "coredns") && config.role().is_kubernetes_node();
     is_addon.then(|| {
-        format!("{name} runs as a pod: find the pod's name with machinectl host containers, then use machinectl logs --pod kube-system/NAME")
+        format!(
+            "{name} runs as a pod: find the pod's name with machinectl host containers, then use \
+             machinectl logs --pod kube-system/NAME"
+        )
     })
 }
 

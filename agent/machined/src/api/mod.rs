@@ -136,7 +136,10 @@ pub async fn serve(
 fn peer_of<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
     peer.ok_or_else(|| {
-        Status::internal("the machine API request has no information about its client connection, so the caller cannot be identified")
+        Status::internal(
+            "the machine API request has no information about its client connection, so the \
+             caller cannot be identified",
+        )
     })
 }
 

@@ -90,7 +90,8 @@ impl RaidScrubService for RaidApi {
 fn require_mirror(context: &ApiContext) -> Result<MirrorStatus, Status> {
     context.control.mirror_status().ok_or_else(|| {
         Status::failed_precondition(
-            "this machine has a single system disk: to get a mirror, reset the machine and apply a config with machine.install.mirror",
+            "this machine has a single system disk: to get a mirror, reset the machine and apply \
+             a config with machine.install.mirror",
         )
     })
 }

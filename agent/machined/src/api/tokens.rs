@@ -84,13 +84,15 @@ fn foreign_node_warnings(config: &MachineConfig) -> Vec<String> {
     let mut warnings = Vec::new();
     if *config.control_plane_image_source() == ComponentImageSource::Embedded {
         warnings.push(
-            "cluster.image is embedded: a node that joins without the machined OS image cannot run kube-proxy, so it cannot reach any Service"
+            "cluster.image is embedded: a node that joins without the machined OS image cannot \
+             run kube-proxy, so it cannot reach any Service"
                 .to_owned(),
         );
     }
     if config.network_addon().is_built_in() {
         warnings.push(
-            "cluster.networkAddon is the built-in bridge: a node without the machined agent has no pod network, and stays NotReady until you install one"
+            "cluster.networkAddon is the built-in bridge: a node without the machined agent has \
+             no pod network, and stays NotReady until you install one"
                 .to_owned(),
         );
     }
@@ -153,7 +155,8 @@ fn ca_hashes(bundle: &ConfigBundle) -> Result<Vec<String>, Status> {
     let pem = ca.map(|ca| ca.trust_bundle());
     let pem = pem.ok_or_else(|| {
         Status::failed_precondition(
-            "cannot create a bootstrap token: this machine does not have the cluster's Kubernetes CA in its secrets",
+            "cannot create a bootstrap token: this machine does not have the cluster's Kubernetes \
+             CA in its secrets",
         )
     })?;
     let unreadable = || {

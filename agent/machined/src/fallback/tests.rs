@@ -119,7 +119,8 @@ fn kubelet_settings_are_not_blamed_while_containerd_is_down() {
     let (_scratch, ledger, mut fallback) = machine();
     let text = cluster().control_plane.replacen(
         "machine:\n",
-        "machine:\n  kubelet: {extraConfig: {maxPods: 50}}\n  containerd: {extraConfig: {oom_score: -1}}\n",
+        "machine:\n  kubelet: {extraConfig: {maxPods: 50}}\n  containerd: {extraConfig: \
+         {oom_score: -1}}\n",
         1,
     );
     let entry = accept_text(&ledger, text);

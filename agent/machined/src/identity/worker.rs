@@ -122,8 +122,13 @@ pub(super) async fn connect(
     at: (&str, u16),
 ) -> anyhow::Result<(MachineConnection, WorkerCertAndKey)> {
     let secrets = secrets(entry)?;
-    let identity = select_identity(entry, secrets, identity_file, SystemTime::now())
-        .ok_or_else(|| anyhow::anyhow!("cannot request a certificate: this worker's secrets have no machineIdentity that is valid for its hostname and the machine CA"))?;
+    let identity =
+        select_identity(entry, secrets, identity_file, SystemTime::now()).ok_or_else(|| {
+            anyhow::anyhow!(
+                "cannot request a certificate: this worker's secrets have no machineIdentity that \
+                 is valid for its hostname and the machine CA"
+            )
+        })?;
     Ok((
         signer::connect_machine_api(at, secrets, &identity).await?,
         identity,

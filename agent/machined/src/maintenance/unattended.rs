@@ -146,7 +146,8 @@ async fn boot_installed_disks(
 ) -> anyhow::Result<NextAction> {
     let (disk, seconds) = (disks[0], REBOOT_GRACE_PERIOD.as_secs());
     boot::write_to_consoles(&format!(
-        "machined: this machine is already installed on {disk}\nmachined: rebooting from that disk in {seconds} s, unless machinectl install is run first"
+        "machined: this machine is already installed on {disk}\nmachined: rebooting from that \
+         disk in {seconds} s, unless machinectl install is run first"
     ));
     let mut progress = installer.progress();
     let other = progress.wait_for(is_install_started);
@@ -160,7 +161,8 @@ async fn boot_installed_disks(
         return Ok(NextAction::Stop);
     }
     boot::write_to_consoles(
-        "machined: the firmware keeps booting the installer image instead of the disk: remove the image, or put the disk first in the firmware's boot order",
+        "machined: the firmware keeps booting the installer image instead of the disk: remove the \
+         image, or put the disk first in the firmware's boot order",
     );
     Ok(NextAction::Stop)
 }
@@ -179,7 +181,8 @@ fn print_hardware(disks: &[Disk], settings: &InstallerData) {
     if !settings.machines.is_empty() && matches!(settings.config_for_machine_ids(&names), Ok(None))
     {
         lines.push(format!(
-            "machined: the installer image has no config for this machine, whose identifiers are {}",
+            "machined: the installer image has no config for this machine, whose identifiers are \
+             {}",
             names.join(", ")
         ));
     }

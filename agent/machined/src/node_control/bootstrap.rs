@@ -27,7 +27,8 @@ impl RealNodeControl {
         let config = entry.as_ref().map(|entry| &entry.bundle.config);
         if let Some(takeover) = config.and_then(MachineConfig::takeover) {
             bail!(
-                "cannot bootstrap while cluster.takeover is set: this machine joins the existing {} cluster automatically; see machinectl status",
+                "cannot bootstrap while cluster.takeover is set: this machine joins the existing \
+                 {} cluster automatically; see machinectl status",
                 takeover.from
             );
         }
@@ -36,7 +37,8 @@ impl RealNodeControl {
             && operation.verb == EtcdOperationKind::Leave
         {
             bail!(
-                "this machine left etcd in operation {}, and cannot bootstrap until it is allowed to join again: run machinectl etcd join, then bootstrap",
+                "this machine left etcd in operation {}, and cannot bootstrap until it is allowed \
+                 to join again: run machinectl etcd join, then bootstrap",
                 operation.id
             );
         }
@@ -46,7 +48,8 @@ impl RealNodeControl {
         }
         if let Ok(Some(membership)) = self.ledger.etcd_membership() {
             bail!(
-                "cannot bootstrap a new cluster, because this machine is already etcd member {} of a cluster: start another member, and this machine will rejoin",
+                "cannot bootstrap a new cluster, because this machine is already etcd member {} \
+                 of a cluster: start another member, and this machine will rejoin",
                 membership.id
             );
         }
@@ -78,7 +81,8 @@ impl RealNodeControl {
             match &entry.bundle.secrets {
                 Some(secrets) if endpoint::is_cluster_reachable(config, secrets).await => {
                     Err(anyhow!(
-                        "the cluster is already bootstrapped: its API server responds at {}, and a bootstrap on this machine would create a second cluster",
+                        "the cluster is already bootstrapped: its API server responds at {}, and \
+                         a bootstrap on this machine would create a second cluster",
                         config.control_plane_endpoint()
                     ))
                 }
@@ -152,7 +156,8 @@ async fn wait_for_etcd_certificates() -> anyhow::Result<()> {
 fn reject_existing_member(member: Option<&str>) -> anyhow::Result<()> {
     member.map_or(Ok(()), |member| {
         Err(anyhow!(
-            "the cluster's etcd is already bootstrapped: {member} is a member, and a bootstrap on this machine would create a second cluster"
+            "the cluster's etcd is already bootstrapped: {member} is a member, and a bootstrap on \
+             this machine would create a second cluster"
         ))
     })
 }

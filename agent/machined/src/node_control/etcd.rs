@@ -86,9 +86,10 @@ impl RealNodeControl {
     /// Returns the addresses at which to query etcd: this machine, the members stored in the
     /// ledger, and those seen in the last reconcile pass.
     pub(super) fn known_member_addresses(&self) -> anyhow::Result<BTreeSet<IpAddr>> {
-        let (own, own_url) = self
-            .local_member_ip_and_peer_url()
-            .context("this machine is not configured to run an etcd member: send the request to a machine that is")?;
+        let (own, own_url) = self.local_member_ip_and_peer_url().context(
+            "this machine is not configured to run an etcd member: send the request to a machine \
+             that is",
+        )?;
         let mut addresses = BTreeSet::from([own]);
         if let Ok(Some(membership)) = self.ledger.etcd_membership() {
             addresses.extend(cluster::stored_peer_addresses(&membership, &own_url));

@@ -52,12 +52,17 @@ impl MinorUpgradePreflight for RealNodeControl {
                 .ledger
                 .active_config()
                 .zip(self.board.last_pass())
-                .context("cannot take the pre-upgrade etcd backup: this machine has no config or has not finished a reconcile pass yet")?;
+                .context(
+                    "cannot take the pre-upgrade etcd backup: this machine has no config or has \
+                     not finished a reconcile pass yet",
+                )?;
             let own = last
                 .observed
                 .etcd
                 .own_member_id(&last.desired.etcd.peer_url);
-            let own = own.context("cannot take the pre-upgrade etcd backup: this machine is not an etcd member yet")?;
+            let own = own.context(
+                "cannot take the pre-upgrade etcd backup: this machine is not an etcd member yet",
+            )?;
             Ok(self.node.ensure_fresh_backup(&entry, own).await)
         }
         .boxed()

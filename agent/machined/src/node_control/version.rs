@@ -69,7 +69,8 @@ async fn next_progress(
             () if now != *last => return Ok(now),
             () if ended => {
                 bail!(
-                    "{RELEASE_WRITE_UNIT}, which writes the OS release to disk, exited without reporting a result: see machinectl logs {RELEASE_WRITE_UNIT}"
+                    "{RELEASE_WRITE_UNIT}, which writes the OS release to disk, exited without \
+                     reporting a result: see machinectl logs {RELEASE_WRITE_UNIT}"
                 );
             }
             () if tokio::time::Instant::now() >= deadline => {

@@ -80,7 +80,9 @@ impl RolloutController {
         })?;
         Ok((!pods.is_empty()).then(|| {
             format!(
-                "a kubelet restart would fail these pods, whose node selector or required node affinity no longer matches their node: {}; restore the node labels, move the pods, or add --accept-pod-failures",
+                "a kubelet restart would fail these pods, whose node selector or required node \
+                 affinity no longer matches their node: {}; restore the node labels, move the \
+                 pods, or add --accept-pod-failures",
                 pods.join(", ")
             )
         }))

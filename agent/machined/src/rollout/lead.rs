@@ -291,17 +291,34 @@ async fn prepare_machine(
     } = files;
     let outcome = match (step, release) {
         (RolloutStep::OsUpgrade(_), Some((cache, release))) => {
-            match machines.send_extensions(&machine, &store, &release.extension_level, &extensions.builds).await {
-                Ok(()) => machines.stage_release(&machine, &cache, release, generation).await,
+            match machines
+                .send_extensions(
+                    &machine,
+                    &store,
+                    &release.extension_level,
+                    &extensions.builds,
+                )
+                .await
+            {
+                Ok(()) => {
+                    machines
+                        .stage_release(&machine, &cache, release, generation)
+                        .await
+                }
                 Err(outcome) => outcome,
             }
         }
         (RolloutStep::Extensions(_), _) => {
-            let sent = machines.send_extensions(&machine, &store, &extensions.level, &extensions.builds);
-            sent.await.err().unwrap_or(RequestOutcome::Prepared(generation))
+            let sent =
+                machines.send_extensions(&machine, &store, &extensions.level, &extensions.builds);
+            sent.await
+                .err()
+                .unwrap_or(RequestOutcome::Prepared(generation))
         }
         (RolloutStep::OsUpgrade(_), None) => RequestOutcome::TransientFailure(
-            "cannot stage the OS release: the rollout leader does not have the release in its cache".to_owned(),
+            "cannot stage the OS release: the rollout leader does not have the release in its \
+             cache"
+                .to_owned(),
         ),
         (RolloutStep::KeyRotation(_), _) => RequestOutcome::Prepared(generation),
         (RolloutStep::MinorUpgrade(upgrade), _) => {

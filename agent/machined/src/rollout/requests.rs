@@ -157,7 +157,8 @@ impl RolloutController {
             tokio::time::timeout(RELEASE_CACHE_LOCK_TIMEOUT, self.release_cache.lock()).await;
         let cache_guard = cache_guard.map_err(|_| {
             Status::unavailable(
-                "this control plane is already receiving an OS release for a rollout: try again when it has finished",
+                "this control plane is already receiving an OS release for a rollout: try again \
+                 when it has finished",
             )
         })?;
         let rollout = match &started {
@@ -267,7 +268,8 @@ async fn extended_gate_problems(
     let mut problems = Vec::new();
     if options.downgrade {
         problems.push(
-            "the older OS version may not support that rollout gate syntax, so it cannot be used with --downgrade"
+            "the older OS version may not support that rollout gate syntax, so it cannot be used \
+             with --downgrade"
                 .to_owned(),
         );
     }
@@ -286,10 +288,12 @@ async fn extended_gate_problems(
         {
             Ok(true) => {}
             Ok(false) => problems.push(format!(
-                "the agent on {name} does not support that rollout gate syntax: upgrade the control planes first"
+                "the agent on {name} does not support that rollout gate syntax: upgrade the \
+                 control planes first"
             )),
             Err(error) => problems.push(format!(
-                "cannot check whether the agent on {name} supports that rollout gate syntax: {error}"
+                "cannot check whether the agent on {name} supports that rollout gate syntax: \
+                 {error}"
             )),
         }
     }

@@ -257,7 +257,10 @@ fn add_file_system_conditions(inputs: &ConditionInputs<'_>, conditions: &mut Vec
             conditions.push(if mount_point.starts_with("/var") {
                 full
             } else {
-                full.with_next_step("this file system is in memory: delete the files that pods wrote there, or reboot")
+                full.with_next_step(
+                    "this file system is in memory: delete the files that pods wrote there, or \
+                     reboot",
+                )
             });
         }
     }
@@ -288,7 +291,8 @@ fn add_ledger_conditions(inputs: &ConditionInputs<'_>, conditions: &mut Vec<Cond
         };
         conditions.push(
             Condition::new(ConditionKind::StateUnreadable, "ledger", message).with_next_step(
-                "the last readable config generation is active; apply the config again. The damaged ledger files are kept",
+                "the last readable config generation is active; apply the config again. The \
+                 damaged ledger files are kept",
             ),
         );
     }

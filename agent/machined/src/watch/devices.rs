@@ -68,7 +68,8 @@ pub fn rejected_hardware_settings(
                 name: name.to_owned(),
                 why: last
                     .map_or(
-                        "the systemd unit that applies this hardware setting failed without logging a reason",
+                        "the systemd unit that applies this hardware setting failed without \
+                         logging a reason",
                         |line| line,
                     )
                     .to_owned(),
@@ -86,7 +87,8 @@ mod tests {
     fn invalid_udev_rule_is_reported_by_its_index_in_the_config() {
         let text = include_str!("../../../config/tests/documents/accepted/least.yaml").replacen(
             "machine:\n",
-            "machine:\n  udevRules: ['A==\"b\", C=\"d\"', 'SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 1m}\n",
+            "machine:\n  udevRules: ['A==\"b\", C=\"d\"', 'SUBSYSTEM=\"block\"']\n  watchdog: \
+             {timeout: 1m}\n",
             1,
         );
         let config = machine_config::parse_and_validate(text.as_bytes())

@@ -67,10 +67,11 @@ pub fn rejected_sysctls_and_modules(
     let units = [(SYSCTL_UNIT, sysctl), (MODULES_LOAD_UNIT, modules)];
     for ((unit, unit_log), explained) in units.into_iter().zip(explained) {
         if unit_log.failed && !explained {
-            let last = unit_log
-                .log
-                .last()
-                .map_or("the unit that applies the sysctls or loads the kernel modules failed without logging a reason", |line| line);
+            let last = unit_log.log.last().map_or(
+                "the unit that applies the sysctls or loads the kernel modules failed without \
+                 logging a reason",
+                |line| line,
+            );
             note(unit, last.to_owned());
         }
     }

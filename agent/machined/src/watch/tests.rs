@@ -53,7 +53,9 @@ fn config(lines: &str) -> machine_config::MachineConfig {
 
 #[test]
 fn next_step_for_an_unapplied_object_names_its_extra_manifests_index() {
-    let lines = "  extraManifests:\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: z}}'\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: a, namespace: b}}'\n";
+    let lines = "  extraManifests:\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: \
+                 z}}'\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: a, namespace: \
+                 b}}'\n";
     let config = config(lines);
     let next = |object: &str| {
         let stages = [StageStatus {

@@ -111,13 +111,15 @@ pub(super) const ELECTION: &Argument = &Argument {
 
 pub(super) const NOT_PLANNED: &Argument = &Argument {
     label: "not planned",
-    text: "No stage currently plans this effect. systemd can reload its unit files any number of times, and a reload leaves nothing that survives a reboot.",
+    text: "No stage currently plans this effect. systemd can reload its unit files any number of \
+           times, and a reload leaves nothing that survives a reboot.",
     tests: RELOADS,
 };
 
 pub(super) const LINK: &Argument = &Argument {
     label: "file removed last",
-    text: "The interface is deleted before the file that created it. As long as the file exists, the next run removes both. After a reboot, neither exists.",
+    text: "The interface is deleted before the file that created it. As long as the file exists, \
+           the next run removes both. After a reboot, neither exists.",
     tests: LINKS,
 };
 
@@ -180,13 +182,16 @@ pub(super) const BACKUPS: &[Test] = &[
 
 pub(super) const DRAIN_REPEATS: &Argument = &Argument {
     label: "repeated",
-    text: "The drain precedes a kubelet restart, which stays planned until it has happened. The next run evicts the remaining pods and removes the cordon.",
+    text: "The drain precedes a kubelet restart, which stays planned until it has happened. The \
+           next run evicts the remaining pods and removes the cordon.",
     tests: DRAINS,
 };
 
 pub(super) const POD_STOP_REPEATS: &Argument = &Argument {
     label: "still listed",
-    text: "The stop stays planned while containerd lists the pod's sandbox as ready. If the agent is killed before the following kubelet restart, the missing pod causes that restart. A power cut stops all pods.",
+    text: "The stop stays planned while containerd lists the pod's sandbox as ready. If the agent \
+           is killed before the following kubelet restart, the missing pod causes that restart. A \
+           power cut stops all pods.",
     tests: OUTDATED_PODS,
 };
 
@@ -409,7 +414,9 @@ const OPERATIONS: [(&str, &str, &[Test]); 20] = [
     ),
     (
         "upgrade or roll back on a mirror",
-        "either disk boots a complete version; after the next boot both disks have the same entries, a version that was marked as good stays, and a failed version has no boot attempts left on either disk",
+        "either disk boots a complete version; after the next boot both disks have the same \
+         entries, a version that was marked as good stays, and a failed version has no boot \
+         attempts left on either disk",
         &[test(
             "agent/node/src/upgrade/boot_loader/mirror/tests.rs",
             "upgrade_on_two_disks_ends_with_the_same_version_on_both_after_any_power_cut",
@@ -457,7 +464,8 @@ const OPERATIONS: [(&str, &str, &[Test]); 20] = [
     ),
     (
         "stage new CAs and keys, or enter a pass of their rotation",
-        "killed or power cut: the machine is in the old pass or in the new pass; once the request is acknowledged, in the new pass. The files and restarts of a pass are planned actions",
+        "killed or power cut: the machine is in the old pass or in the new pass; once the request \
+         is acknowledged, in the new pass. The files and restarts of a pass are planned actions",
         &[test(
             "agent/node/src/crash_matrix/key_rotation.rs",
             "key_rotation_state_and_its_copy_survive_a_crash_at_any_step",

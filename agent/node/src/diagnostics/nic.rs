@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn offloads_and_ring_sizes_are_parsed() {
         let mut link = HostLink::default();
-        let features = "Features for en0:\nrx-checksumming: on [fixed]\n\ttx-checksum-ipv4: off [fixed]\n\ttx-tcp-segmentation: off [requested on]\n";
+        let features = "Features for en0:\nrx-checksumming: on [fixed]\n\ttx-checksum-ipv4: off \
+                        [fixed]\n\ttx-tcp-segmentation: off [requested on]\n";
         parse_offloads(features, &mut link);
         assert_eq!(link.offloads_on, ["rx-checksumming"]);
         assert_eq!(link.offloads_off, ["tx-tcp-segmentation"]);

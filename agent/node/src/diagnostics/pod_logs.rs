@@ -52,9 +52,14 @@ impl PodLogReader {
         let pod = source.pod();
         let paths = starts.pop().ok_or_else(|| {
             DiagnosticError::NotFound(if request.previous {
-                format!("container {container} of pod {pod} has no log of an earlier start; omit --previous to read the latest start, even if the container has exited")
+                format!(
+                    "container {container} of pod {pod} has no log of an earlier start; omit \
+                     --previous to read the latest start, even if the container has exited"
+                )
             } else {
-                format!("container {container} of pod {pod} has no log, because it has not started yet")
+                format!(
+                    "container {container} of pod {pod} has no log, because it has not started yet"
+                )
             })
         })?;
         let open = || {

@@ -107,7 +107,8 @@ pub(super) fn scan_usage(
     let unexplained = used.saturating_sub(walks.iter().map(|walk| walk.bytes).sum());
     if warnings.is_empty() && unexplained > MIN_UNEXPLAINED_BYTES.max(used / 10) {
         warnings.push(format!(
-            "at least {} MiB are used by no visible file: a process may keep a deleted file open, or a mount may hide files",
+            "at least {} MiB are used by no visible file: a process may keep a deleted file open, \
+             or a mount may hide files",
             unexplained >> 20
         ));
     }

@@ -298,11 +298,16 @@ impl EtcdClient {
         match members.iter().find(|m| m.id == id) {
             None => Err(fail("the member is not in the cluster".to_owned())),
             Some(own) if own.peer_urls == [peer_url] => Ok(()),
-            Some(own) if own.learner => Err(fail("the member is still a learner, and only a voting etcd member's peer URL can be changed".to_owned())),
+            Some(own) if own.learner => Err(fail(
+                "the member is still a learner, and only a voting etcd member's peer URL can be \
+                 changed"
+                    .to_owned(),
+            )),
             Some(_) => {
-                let updated =
-                    with_timeout(client.member_update(id.0, [peer_url.to_owned()])).await;
-                updated.map(drop).map_err(|e| fail(EtcdError::from(e).to_string()))
+                let updated = with_timeout(client.member_update(id.0, [peer_url.to_owned()])).await;
+                updated
+                    .map(drop)
+                    .map_err(|e| fail(EtcdError::from(e).to_string()))
             }
         }
     }

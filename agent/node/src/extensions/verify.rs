@@ -53,7 +53,8 @@ impl TrustedKeys {
             keys_signatures: header.keys_signatures,
         };
         let bytes = self.verify_signature(&signed).ok().context(
-            "cannot verify the extension's signature: its key is unknown or revoked, or the file was modified. If the key is yours, add it to machine.releaseKeys on this machine",
+            "cannot verify the extension's signature: its key is unknown or revoked, or the file \
+             was modified. If the key is yours, add it to machine.releaseKeys on this machine",
         )?;
         Ok(VerifiedExtension {
             id: digest(bytes),

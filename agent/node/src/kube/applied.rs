@@ -244,7 +244,8 @@ async fn remove_object(
     }
     if dropped.is_some_and(ObjectRemovedFromConfig::needs_manual_delete) {
         tracing::warn!(
-            "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
+            "did not delete {}, although it was removed from the config, because that would also \
+             delete other objects or data; delete it with kubectl",
             format_kind_and_name(object)
         );
         return Ok(());

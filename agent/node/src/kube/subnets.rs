@@ -85,7 +85,9 @@ async fn try_assign(
     }
     if Instant::now() >= deadline {
         return Ok(Some(
-            "too little time is left on the controller manager's lease to assign the pod subnets safely".to_owned(),
+            "too little time is left on the controller manager's lease to assign the pod subnets \
+             safely"
+                .to_owned(),
         ));
     }
     let patch = json!({ "spec": { "podCIDR": cidrs.first(), "podCIDRs": cidrs } });

@@ -259,13 +259,16 @@ impl ObjectClient {
                 OldDnsDecision::Wait => tokio::time::sleep(DNS_POLL_INTERVAL).await,
                 OldDnsDecision::Keep => {
                     tracing::warn!(
-                        "kept the old CoreDNS Deployment, because the Service kube-dns does not select the new pods; set the Service's selector to k8s-app=kube-dns, then delete the Deployment"
+                        "kept the old CoreDNS Deployment, because the Service kube-dns does not \
+                         select the new pods; set the Service's selector to k8s-app=kube-dns, \
+                         then delete the Deployment"
                     );
                     return Ok(());
                 }
             }
         }
-        let why = "no pod of the new CoreDNS DaemonSet is available yet; if this persists, check that the Corefile works: kubectl -n kube-system logs daemonset/coredns";
+        let why = "no pod of the new CoreDNS DaemonSet is available yet; if this persists, check \
+                   that the Corefile works: kubectl -n kube-system logs daemonset/coredns";
         Err(kube_error("remove the old", &deployment)(why.to_owned()))
     }
 

@@ -147,7 +147,8 @@ impl Node {
                 };
                 if !names.is_empty() {
                     blockers.push(format!(
-                        "Kubernetes v1.{minor} cannot read {resource}: delete {}{more} before upgrading",
+                        "Kubernetes v1.{minor} cannot read {resource}: delete {}{more} before \
+                         upgrading",
                         names.join(", ")
                     ));
                 }

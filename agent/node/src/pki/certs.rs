@@ -186,10 +186,13 @@ pub fn issue_and_write_leaf(
         leaf: leaf.name.to_owned(),
         why,
     };
-    let secrets = bundle
-        .secrets
-        .as_ref()
-        .ok_or_else(|| fail("this machine's config has no cluster secrets, so there is no CA to sign the certificate".into()))?;
+    let secrets = bundle.secrets.as_ref().ok_or_else(|| {
+        fail(
+            "this machine's config has no cluster secrets, so there is no CA to sign the \
+             certificate"
+                .into(),
+        )
+    })?;
     let authority = load_ca(secrets, leaf.authority).map_err(|e| fail(e.to_string()))?;
     let issued = authority
         .issue(&leaf.request, now)

@@ -41,7 +41,10 @@ const CHECK_UNIT: &str = "machined-reset@check.service";
 /// empty, which only prevents wiping additional disks.
 pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> StorageInventory {
     let blocker = systemd.start(CHECK_UNIT).await.err().map(|_| {
-        format!("cannot record a reset on the boot partition; for the cause, run: machinectl logs {CHECK_UNIT}")
+        format!(
+            "cannot record a reset on the boot partition; for the cause, run: machinectl logs \
+             {CHECK_UNIT}"
+        )
     });
     let listed = disks::list_disks_and_pod_volumes()
         .await

@@ -70,7 +70,10 @@ impl MirrorSpec {
         let (old_volumes, mut entries): (Vec<_>, Vec<_>) = existing.partition(is_volume);
         let ends = entries.iter().map(|entry| entry.start + entry.size);
         let extents = mirrored_etcd_and_state_extents(ends.max().unwrap_or(0), self.disk_bytes)
-            .context("cannot create the mirror: the smaller disk has no space for the etcd and state partitions")?;
+            .context(
+                "cannot create the mirror: the smaller disk has no space for the etcd and state \
+                 partitions",
+            )?;
         for (volume, extent) in SystemVolume::ALL.into_iter().zip(extents) {
             let old = old_volumes
                 .iter()

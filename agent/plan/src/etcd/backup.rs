@@ -353,14 +353,15 @@ pub fn disk_space_failure(space: FileSystemSpace, database: u64) -> Option<Backu
     let mib = |bytes: u64| bytes.div_ceil(1 << 20);
     (space.free_bytes < needed.saturating_add(reserve)).then(|| BackupFailure {
         why: format!(
-            "not enough disk space for an etcd backup: it needs {} MiB on /var and must leave {} MiB free, but only {} MiB are free",
+            "not enough disk space for an etcd backup: it needs {} MiB on /var and must leave {} \
+             MiB free, but only {} MiB are free",
             mib(needed),
             mib(reserve),
             mib(space.free_bytes)
         ),
-        next:
-            "free up space on /var, keep fewer backups (cluster.etcd.backup.keep), or enlarge the disk"
-                .to_owned(),
+        next: "free up space on /var, keep fewer backups (cluster.etcd.backup.keep), or enlarge \
+               the disk"
+            .to_owned(),
     })
 }
 

@@ -124,15 +124,18 @@ impl ObservedEtcdCluster {
             let (cause, next) = match voter_count {
                 0 => (
                     format!("no etcd member is responding: {why}"),
-                    "start the control plane machines; machinectl status shows what each is waiting for"
+                    "start the control plane machines; machinectl status shows what each is \
+                     waiting for"
                         .to_owned(),
                 ),
                 _ => (
                     format!(
-                        "etcd cannot serve requests: {responding} of {voter_count} voters respond, and a quorum needs {}",
+                        "etcd cannot serve requests: {responding} of {voter_count} voters \
+                         respond, and a quorum needs {}",
                         quorum(voter_count)
                     ),
-                    "start the machines of the etcd voters; if they are permanently gone, run: machinectl etcd recover --dry-run -n NODE"
+                    "start the machines of the etcd voters; if they are permanently gone, run: \
+                     machinectl etcd recover --dry-run -n NODE"
                         .to_owned(),
                 ),
             };
@@ -140,7 +143,8 @@ impl ObservedEtcdCluster {
         } else if !self.members.iter().any(|m| m.member.leader) {
             add_finding(
                 "etcd has no known leader".to_owned(),
-                "retry in a few seconds; if etcd still has no leader, run machinectl status on each control plane"
+                "retry in a few seconds; if etcd still has no leader, run machinectl status on \
+                 each control plane"
                     .to_owned(),
             );
         }
@@ -221,11 +225,13 @@ impl ObservedEtcdCluster {
                 "a single etcd voter tolerates no failure; three voters tolerate one".to_owned(),
             ],
             2 => vec![
-                "two etcd voters tolerate no failure, because losing either stops both: add a third voter"
+                "two etcd voters tolerate no failure, because losing either stops both: add a \
+                 third voter"
                     .to_owned(),
             ],
             even if even % 2 == 0 => vec![format!(
-                "{even} etcd voters have a failure tolerance of {tolerance}, the same as {} voters: use an odd number",
+                "{even} etcd voters have a failure tolerance of {tolerance}, the same as {} \
+                 voters: use an odd number",
                 even - 1
             )],
             many if many > 7 => vec![format!(
@@ -256,7 +262,8 @@ impl ObservedEtcdCluster {
         match (alarm, &observed.told) {
             (NOSPACE_ALARM, Probe::Seen(status)) if status.is_db_file_near_quota() => {
                 Some(format!(
-                    "the database of etcd member {name} uses {} of {} bytes: run machinectl etcd defrag first; if that frees too little, increase quota-backend-bytes",
+                    "the database of etcd member {name} uses {} of {} bytes: run machinectl etcd \
+                     defrag first; if that frees too little, increase quota-backend-bytes",
                     status.db_bytes,
                     status.quota()
                 ))

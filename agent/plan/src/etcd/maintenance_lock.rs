@@ -139,7 +139,8 @@ impl MaintenanceLock {
     pub fn hint_for_waiting_operator(&self) -> String {
         let name = &self.holder;
         format!(
-            "machinectl status -n {name} shows what the lock holder is waiting for; if that machine is permanently gone, run: machinectl etcd remove-member {name}"
+            "machinectl status -n {name} shows what the lock holder is waiting for; if that \
+             machine is permanently gone, run: machinectl etcd remove-member {name}"
         )
     }
 }

@@ -217,7 +217,8 @@ pub fn reason_not_to_remove_member(members: &[EtcdMember], id: MemberId) -> Opti
     let needed = quorum(count);
     (responding_count < needed).then(|| {
         format!(
-            "without {}, only {responding_count} of the remaining {count} etcd voters respond, and a quorum needs {needed}",
+            "without {}, only {responding_count} of the remaining {count} etcd voters respond, \
+             and a quorum needs {needed}",
             removed.display_name()
         )
     })
@@ -235,7 +236,8 @@ pub fn reason_not_to_stop_member(members: &[EtcdMember], id: MemberId) -> Option
     let needed = quorum(count);
     (left < needed).then(|| {
         format!(
-            "without {}, only {left} of {count} etcd voters would respond, and a quorum needs {needed}",
+            "without {}, only {left} of {count} etcd voters would respond, and a quorum needs \
+             {needed}",
             member_down.display_name()
         )
     })
@@ -272,7 +274,10 @@ pub fn reason_not_to_add_voter(members: &[EtcdMember]) -> Option<String> {
     let (count, responding_count) = count_total_and_responding_voters(members);
     let needed = quorum(count + 1);
     (responding_count < needed && (count, responding_count) != (1, 1)).then(|| {
-        format!("only {responding_count} of {count} etcd voters respond, and with one more voter a quorum needs {needed}")
+        format!(
+            "only {responding_count} of {count} etcd voters respond, and with one more voter a \
+             quorum needs {needed}"
+        )
     })
 }
 

@@ -48,7 +48,8 @@ impl EtcdRecoveryContext {
     pub fn reason_recovery_is_impossible(&self, from: &RecoverySource) -> Option<String> {
         if self.bootstrapping {
             return Some(
-                "cannot recover etcd while this machine is bootstrapping a cluster: wait until the bootstrap has finished"
+                "cannot recover etcd while this machine is bootstrapping a cluster: wait until \
+                 the bootstrap has finished"
                     .to_owned(),
             );
         }
@@ -121,7 +122,8 @@ impl EtcdRecoveryContext {
             ));
         }
         self.endpoint_responds.then(|| {
-            "an API server responds at the cluster endpoint: a cluster already exists, and recovering this machine would create a second cluster"
+            "an API server responds at the cluster endpoint: a cluster already exists, and \
+             recovering this machine would create a second cluster"
                 .to_owned()
         })
     }
@@ -178,7 +180,8 @@ impl EtcdRecoveryContext {
                 "the snapshot: anything written after the snapshot was taken is lost"
             }
             RecoverySource::Data => {
-                "this machine's own data: writes that it had not received are lost, so recover on the machine whose etcd member has the most recent data"
+                "this machine's own data: writes that it had not received are lost, so recover on \
+                 the machine whose etcd member has the most recent data"
             }
             RecoverySource::Aside { .. } => {
                 "the etcd data that was set aside: anything written since then is lost"
@@ -186,27 +189,30 @@ impl EtcdRecoveryContext {
         };
         lines.push(format!("the new etcd cluster starts from {source}"));
         lines.push(if self.has_remote_api_servers {
-format!(
+            format!(
                 "{} becomes the only etcd member; etcd on this machine is stopped first, and \
                  restarted with the recovered data. The API servers keep running with stale \
                  caches: afterwards, reboot every control plane, one at a time",
                 self.name
             )
-} else {
-format!(
-                "{} becomes the only etcd member; the API server, the controllers and etcd on this machine are stopped first, and restarted with the recovered data",
+        } else {
+            format!(
+                "{} becomes the only etcd member; the API server, the controllers and etcd on \
+                 this machine are stopped first, and restarted with the recovered data",
                 self.name
             )
-});
+        });
         if self.data != Probe::Absent {
             lines.push(
-                "this machine's current etcd data is kept as member.before-recover-…; nothing is deleted"
+                "this machine's current etcd data is kept as member.before-recover-…; nothing is \
+                 deleted"
                     .to_owned(),
             );
         }
         if !self.set_aside.is_empty() {
             lines.push(format!(
-                "older etcd data on this machine was set aside by operation {}: --from-backup restores it",
+                "older etcd data on this machine was set aside by operation {}: --from-backup \
+                 restores it",
                 self.list_set_aside()
             ));
         }

@@ -166,7 +166,8 @@ pub fn describe_incompatibility(
             && !trusted.contains(signer)
         {
             return Some(format!(
-                "Secure Boot would refuse the kernel modules of extension {name}: build it with a SECUREBOOT_KEY whose certificate is in the firmware's db"
+                "Secure Boot would refuse the kernel modules of extension {name}: build it with a \
+                 SECUREBOOT_KEY whose certificate is in the firmware's db"
             ));
         }
         for other in &manifests[..index] {

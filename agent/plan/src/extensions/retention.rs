@@ -24,7 +24,8 @@ pub fn insufficient_space_for_extension(bytes: u64, free: u64, total: u64) -> Op
     let needed = bytes.saturating_add(threshold.unwrap_or(0).max(RESERVED_BYTES));
     (free < needed).then(|| {
         format!(
-            "storing {} MB of extensions needs {} MB on the state partition, so that kubelet evicts no pods, but only {} MB are free: machinectl health shows what uses the space",
+            "storing {} MB of extensions needs {} MB on the state partition, so that kubelet \
+             evicts no pods, but only {} MB are free: machinectl health shows what uses the space",
             bytes.div_ceil(1_000_000),
             needed / 1_000_000,
             free / 1_000_000

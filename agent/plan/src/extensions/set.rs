@@ -76,7 +76,8 @@ impl MissingExtensions {
     /// Explains why the machine refuses to boot `system`, such as "version 1.2.0".
     pub fn refusal_for(&self, system: impl fmt::Display) -> String {
         format!(
-            "this machine has no file of the extension {} that is built for {system}: send the file with machinectl extension push, or remove the name from machine.extensions",
+            "this machine has no file of the extension {} that is built for {system}: send the \
+             file with machinectl extension push, or remove the name from machine.extensions",
             self.names.join(", ")
         )
     }

@@ -114,9 +114,16 @@ impl ResetPreview {
     /// [tokens](DiskId::confirmation_token).
     pub fn refuse_unconfirmed_disks(&mut self, confirmed: &[String]) {
         let tokens = self.wipe.disks.iter().map(DiskId::confirmation_token);
-        self.refused.extend(tokens.filter(|token| !confirmed.contains(token)).map(|token| {
-            format!("a disk has appeared since you confirmed the list of disks to wipe ({token}): run the command again to see the new list")
-        }));
+        self.refused.extend(
+            tokens
+                .filter(|token| !confirmed.contains(token))
+                .map(|token| {
+                    format!(
+                        "a disk has appeared since you confirmed the list of disks to wipe \
+                         ({token}): run the command again to see the new list"
+                    )
+                }),
+        );
     }
 }
 
@@ -144,7 +151,8 @@ pub fn preview_reset(
     };
     if storage.layout.mirrored && system_disks.len() == 1 {
         preview.warnings.push(
-            "the mirror's second disk is not attached, so the reset cannot wipe that disk: it keeps the machine's keys and data"
+            "the mirror's second disk is not attached, so the reset cannot wipe that disk: it \
+             keeps the machine's keys and data"
                 .to_owned(),
         );
     }
@@ -167,22 +175,29 @@ pub fn preview_reset(
             || (preview.wipe.etcd && storage.etcd_disk.is_some()))
     {
         preview.refused.push(
-            "cannot identify the system disk, so the reset cannot wipe other disks safely; for the reason, run: machinectl logs machined"
+            "cannot identify the system disk, so the reset cannot wipe other disks safely; for \
+             the reason, run: machinectl logs machined"
                 .to_owned(),
         );
         return preview;
     }
     for name in named {
-        match all.iter().filter(|disk| disk.has_serial_or_wwn(name)).collect::<Vec<_>>()[..] {
-            [] => preview
-                .refused
-                .push(format!("cannot wipe the requested disk: no disk has the serial number or WWN {name:?}")),
+        match all
+            .iter()
+            .filter(|disk| disk.has_serial_or_wwn(name))
+            .collect::<Vec<_>>()[..]
+        {
+            [] => preview.refused.push(format!(
+                "cannot wipe the requested disk: no disk has the serial number or WWN {name:?}"
+            )),
             [disk] if system_disks.contains(&disk) => preview.refused.push(format!(
-                "disk {name} is the system disk, and a reset keeps the OS on it: remove it from the disks to wipe"
+                "disk {name} is the system disk, and a reset keeps the OS on it: remove it from \
+                 the disks to wipe"
             )),
             [_] => {}
             ref several => preview.refused.push(format!(
-                "cannot tell which disk to wipe: several disks have the identifier {name}: select one by its WWN ({})",
+                "cannot tell which disk to wipe: several disks have the identifier {name}: select \
+                 one by its WWN ({})",
                 several
                     .iter()
                     .map(|disk| disk.wwn.as_str())

@@ -95,7 +95,10 @@ pub fn check_same_role_and_cluster(
 /// machine would mean moving file systems that are in use, and its keys have already been on the
 /// disk in clear text.
 pub fn check_disk_layout(layout: DiskLayout, new: &MachineConfig) -> Result<(), ConfigConflict> {
-    const HINT: &str = "run machinectl reset, then apply this config as the machine's first config, and the machine rejoins the cluster; for a cluster's only control plane, first save a snapshot with machinectl etcd snapshot, and restore it with machinectl etcd recover";
+    const HINT: &str = "run machinectl reset, then apply this config as the machine's first \
+                        config, and the machine rejoins the cluster; for a cluster's only control \
+                        plane, first save a snapshot with machinectl etcd snapshot, and restore \
+                        it with machinectl etcd recover";
     if !layout.mirrored && new.mirror_disk_selector().is_some() {
         let message = "cannot add a mirror: this machine is in service on a single disk, and is not converted in place";
         return Err(conflict("machine.install.mirror", message.to_owned(), HINT));
@@ -123,7 +126,8 @@ pub fn check_encryption_is_kept(
         return Err(conflict(
             "machine.encryption.servers",
             message.to_owned(),
-            "with the previous setting applied, run machinectl reset --wipe state,etcd, then apply this config as the machine's first config",
+            "with the previous setting applied, run machinectl reset --wipe state,etcd, then \
+             apply this config as the machine's first config",
         ));
     }
     if !layout.encrypted || new.encrypts_disks() {
@@ -312,7 +316,8 @@ pub fn check_same_cas(old: &ConfigBundle, new: &ConfigBundle) -> Result<(), Conf
         let message = format!(
             "the new config is refused because a rotation has replaced its {kind}: the secrets are outdated"
         );
-        let hint = "omit the ClusterSecrets from the new config to keep the current keys, or send the secrets that machinectl rotate finish wrote";
+        let hint = "omit the ClusterSecrets from the new config to keep the current keys, or send \
+                    the secrets that machinectl rotate finish wrote";
         return Err(conflict("ClusterSecrets", message, hint));
     }
     let kinds = [
@@ -355,7 +360,8 @@ pub fn check_encryption_and_signing_keys(
     let hint = "omit the ClusterSecrets from the new config to keep the current keys, or send this cluster's secrets";
     let (had, has) = (&old.encryption, &new.encryption);
     if !has.can_decrypt_writes_of(had) {
-        let message = "cannot replace the encryption key: Kubernetes Secrets in etcd are encrypted with the current key, and would become unreadable";
+        let message = "cannot replace the encryption key: Kubernetes Secrets in etcd are \
+                       encrypted with the current key, and would become unreadable";
         let hint = "omit the secrets to keep the current ones; to change the key, use machinectl rotate encryption-key";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
@@ -364,8 +370,12 @@ pub fn check_encryption_and_signing_keys(
     // control planes write, and can roll back safely.
     let is_new_key = !had.can_decrypt_writes_of(has);
     if is_new_key && has_other_control_planes {
-        let message = "cannot switch to the new encryption key yet: this control plane would encrypt with the new key before the other control planes can decrypt with it";
-        let hint = "first give every control plane a config that has the key as nextEncryptionKey; machinectl rotate encryption-key --back creates such a config";
+        let message = "cannot switch to the new encryption key yet: this control plane would \
+                       encrypt with the new key before the other control planes can decrypt with \
+                       it";
+        let hint = "first give every control plane a config that has the key as \
+                    nextEncryptionKey; machinectl rotate encryption-key --back creates such a \
+                    config";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
     if is_new_key && try_mode {
@@ -376,7 +386,8 @@ pub fn check_encryption_and_signing_keys(
     if let (Some(old), Some(new)) = (&old.service_account, &new.service_account)
         && old.public.trim() != new.public.trim()
     {
-        let message = "cannot replace the service account key: existing service account tokens are signed with the current key, and would become invalid";
+        let message = "cannot replace the service account key: existing service account tokens \
+                       are signed with the current key, and would become invalid";
         return Err(conflict("serviceAccount", message.into(), hint));
     }
     Ok(())

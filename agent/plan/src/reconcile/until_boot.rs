@@ -107,7 +107,8 @@ pub fn changes_pending_reboot(
         add(
             "machine.kernelArguments",
             format!(
-                "the changed kernel arguments apply only after the next reboot; the running kernel was booted with these extra arguments: {shown}"
+                "the changed kernel arguments apply only after the next reboot; the running \
+                 kernel was booted with these extra arguments: {shown}"
             ),
         );
     }

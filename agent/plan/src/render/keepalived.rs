@@ -123,7 +123,10 @@ fn config_text(
     let seconds = f64::from(virtual_ip.advert_interval_milliseconds) / 1000.0;
     let second = virtual_ip.second.map(|ip| {
         let prefix_len = if ip.is_ipv4() { 32 } else { 128 };
-        format!("    virtual_ipaddress_excluded {{\n        {ip}/{prefix_len} dev {vip_interface}\n    }}\n")
+        format!(
+            "    virtual_ipaddress_excluded {{\n        {ip}/{prefix_len} dev \
+                 {vip_interface}\n    }}\n"
+        )
     });
     format!(
         "global_defs {{

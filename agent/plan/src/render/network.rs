@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn seed_with_dhcp_and_nameservers_also_uses_the_dns_servers_of_the_lease() {
-        let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: dhcp4}, {type: ipv6_slaac}]}, {type: nameserver, address: 192.0.2.53}]";
+        let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: dhcp4}, \
+                    {type: ipv6_slaac}]}, {type: nameserver, address: 192.0.2.53}]";
         let files = super::network_files(
             &machine_config::parse_cloud_init_network_config(seed.as_bytes()).unwrap(),
         );
@@ -222,7 +223,8 @@ mod tests {
 
     #[test]
     fn cloud_init_seed_with_static_ipv4_and_slaac_disables_dhcpv4() {
-        let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: static, address: 192.0.2.11/24}, {type: ipv6_slaac}]}]";
+        let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: static, \
+                    address: 192.0.2.11/24}, {type: ipv6_slaac}]}]";
         let files = super::network_files(
             &machine_config::parse_cloud_init_network_config(seed.as_bytes()).unwrap(),
         );

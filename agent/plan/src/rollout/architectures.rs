@@ -148,15 +148,19 @@ impl RolloutRequest {
             self.set_files(architecture, files);
         }
         let for_other_machines = unwanted.iter().find_map(|(name, built_for)| {
-            let needed = reports().find(|report| report.extensions.wanted.contains(name))?.architecture;
+            let needed = reports()
+                .find(|report| report.extensions.wanted.contains(name))?
+                .architecture;
             Some(format!(
-                "the extension {name} is built for CPU architecture {built_for}, but the machines whose configs name it are {needed}: use the extension for {needed}"
+                "the extension {name} is built for CPU architecture {built_for}, but the machines \
+                 whose configs name it are {needed}: use the extension for {needed}"
             ))
         });
         for_other_machines.or_else(|| {
             (!unwanted.is_empty()).then(|| {
                 format!(
-                    "no machine's config names the extension {}: add the name to machine.extensions first",
+                    "no machine's config names the extension {}: add the name to \
+                     machine.extensions first",
                     summarize_names(unwanted.keys().map(String::as_str))
                 )
             })
@@ -232,7 +236,11 @@ impl Rollout {
             && machine.role.is_control_plane()
             && report.is_some_and(|report| !report.supports_mixed_rollouts)
         {
-            reasons.push("the machine's agent can lead only x86-64 rollouts: upgrade the control planes first, and leave the arm64 workers out with --except".to_owned());
+            reasons.push(
+                "the machine's agent can lead only x86-64 rollouts: upgrade the control planes \
+                 first, and leave the arm64 workers out with --except"
+                    .to_owned(),
+            );
         }
         if let Some(report) = report.filter(|_| !self.installs_os_release()) {
             let extensions = self.extensions_for(report.architecture);

@@ -108,13 +108,23 @@ impl Rollout {
             _ => {}
         }
         match self.phase {
-            RolloutPhase::Stopped if failed(false) => "retry the failed machine with machinectl rollout resume --retry, or end the rollout with machinectl rollout abort",
-            RolloutPhase::Stopped if failed(true) => {
-                "skip the failed workers with machinectl rollout resume, retry them by adding --retry, or end the rollout with machinectl rollout abort"
+            RolloutPhase::Stopped if failed(false) => {
+                "retry the failed machine with machinectl rollout resume --retry, or end the \
+                 rollout with machinectl rollout abort"
             }
-            RolloutPhase::Stopped => "the failed machines are now healthy on the new version; continue with: machinectl rollout resume",
+            RolloutPhase::Stopped if failed(true) => {
+                "skip the failed workers with machinectl rollout resume, retry them by adding \
+                 --retry, or end the rollout with machinectl rollout abort"
+            }
+            RolloutPhase::Stopped => {
+                "the failed machines are now healthy on the new version; continue with: machinectl \
+                 rollout resume"
+            }
             RolloutPhase::Paused => "machinectl rollout resume",
-            RolloutPhase::Waiting => "if the rollout is waiting for a machine that is permanently gone, remove that machine with: kubectl delete node",
+            RolloutPhase::Waiting => {
+                "if the rollout is waiting for a machine that is permanently gone, remove that \
+                 machine with: kubectl delete node"
+            }
             _ => "",
         }
         .to_owned()

@@ -77,15 +77,30 @@ impl TargetMinorVersions {
             let version_name = |minor| parts[0].format_version(minor);
             match minor_range(reported, parts) {
                 None => refused.push(format!(
-                    "{flag}: no machine runs the {} that is bundled with the OS; a component pulled from a registry follows cluster.kubernetesVersion instead",
+                    "{flag}: no machine runs the {} that is bundled with the OS; a component \
+                     pulled from a registry follows cluster.kubernetesVersion instead",
                     parts[0].project_name()
                 )),
                 Some((_, highest)) if highest > target => {
-                    refused.push(format!("{flag} {}: the cluster already runs {}, and minor versions cannot be downgraded", version_name(target), version_name(highest)));
+                    refused.push(format!(
+                        "{flag} {}: the cluster already runs {}, and minor versions cannot be \
+                         downgraded",
+                        version_name(target),
+                        version_name(highest)
+                    ));
                 }
                 Some((lowest, _)) => {
-                    steps.extend((lowest + 1..=target).flat_map(|minor| parts.iter().map(move |part| MinorUpgrade { part: *part, minor })));
-                    steps.extend((parts[0] == VersionedComponent::ApiServer).then_some(MinorUpgrade { part: VersionedComponent::Kubelet, minor: target }));
+                    steps.extend((lowest + 1..=target).flat_map(|minor| {
+                        parts
+                            .iter()
+                            .map(move |part| MinorUpgrade { part: *part, minor })
+                    }));
+                    steps.extend((parts[0] == VersionedComponent::ApiServer).then_some(
+                        MinorUpgrade {
+                            part: VersionedComponent::Kubelet,
+                            minor: target,
+                        },
+                    ));
                 }
             }
         }

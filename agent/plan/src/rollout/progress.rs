@@ -85,8 +85,12 @@ pub(super) fn apply_request_outcome(
 fn count_failed_prepare(machine: &mut MachineProgress, why: &str) -> Option<ProgressEvent> {
     machine.spent.tries += 1;
     machine.set_note(why);
-    (machine.spent.tries >= MAX_PREPARE_ATTEMPTS)
-        .then(|| ProgressEvent::Failed(format!("the rollout cannot stage or preflight the upgrade on this machine after {MAX_PREPARE_ATTEMPTS} attempts: {why}")))
+    (machine.spent.tries >= MAX_PREPARE_ATTEMPTS).then(|| {
+        ProgressEvent::Failed(format!(
+            "the rollout cannot stage or preflight the upgrade on this machine after \
+             {MAX_PREPARE_ATTEMPTS} attempts: {why}"
+        ))
+    })
 }
 
 /// Updates the state of a machine that did not respond to the status query.

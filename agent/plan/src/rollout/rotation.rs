@@ -75,7 +75,8 @@ impl RotationStep {
         let Self { scope, pass } = self;
         let Some(approval) = approval.filter(|approval| approval.up_to >= pass) else {
             return Err(format!(
-                "the rollout leader has no approval for the {pass} pass of the {scope}: run machinectl rotate start or machinectl rotate finish again"
+                "the rollout leader has no approval for the {pass} pass of the {scope}: run \
+                 machinectl rotate start or machinectl rotate finish again"
             ));
         };
         if pass <= RotationPass::Trust {
@@ -118,7 +119,8 @@ impl RotationStep {
             return Ok(());
         }
         Err(format!(
-            "these nodes have no machined agent, and lose access to the cluster unless they have joined again with the new CA: {names}; name them with --without to continue"
+            "these nodes have no machined agent, and lose access to the cluster unless they have \
+             joined again with the new CA: {names}; name them with --without to continue"
         ))
     }
 }
@@ -137,7 +139,10 @@ pub fn describe_unfinished_rotation(
         .filter(|(_, report)| report.as_ref().is_ok_and(is_unfinished));
     let names = summarize_names(unfinished.map(|(name, _)| name.as_str()));
     (!names.is_empty()).then(|| {
-        format!("{names}: an earlier rotation is not finished: complete it with machinectl rotate finish, with the secrets that it uses")
+        format!(
+            "{names}: an earlier rotation is not finished: complete it with machinectl rotate \
+             finish, with the secrets that it uses"
+        )
     })
 }
 
@@ -194,12 +199,17 @@ impl Rollout {
         );
         rollout.opened = 1;
         for name in &without {
-            match rollout.machines.iter_mut().find(|entry| entry.name == *name) {
+            match rollout
+                .machines
+                .iter_mut()
+                .find(|entry| entry.name == *name)
+            {
                 Some(entry) if entry.is_worker() => {
                     entry.enter_state(MachineUpgradeState::Skipped, "given up with --without");
                 }
                 Some(_) => refused.push(format!(
-                    "--without cannot give up {name}, which is not a worker: remove the machine with machinectl etcd remove-member and kubectl delete node"
+                    "--without cannot give up {name}, which is not a worker: remove the machine \
+                     with machinectl etcd remove-member and kubectl delete node"
                 )),
                 None if unmanaged_names(listing).any(|node| node == name) => {}
                 None => refused.push(format!(

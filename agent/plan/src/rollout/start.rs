@@ -198,7 +198,8 @@ impl Rollout {
         rollout.sync_machine_list(listing);
         if !rollout.machines.iter().any(|entry| entry.name == leader) {
             refused.push(format!(
-                "{leader} is not a node of the cluster yet: send the rollout request to another control plane"
+                "{leader} is not a node of the cluster yet: send the rollout request to another \
+                 control plane"
             ));
         }
         rollout
@@ -238,18 +239,27 @@ impl Rollout {
                 .remove(&entry.name)
                 .filter(|_| entry.state != MachineUpgradeState::Skipped)
                 .unwrap_or_default();
-            match replies.get(&entry.name).filter(|_| entry.state != MachineUpgradeState::Skipped) {
+            match replies
+                .get(&entry.name)
+                .filter(|_| entry.state != MachineUpgradeState::Skipped)
+            {
                 None => {}
                 Some(Err(why)) if entry.is_worker() => {
                     entry.absent = true;
                     entry.set_note(&format!("the machine is not responding: {why}"));
                 }
                 Some(Err(why)) => reasons.push(format!(
-                    "the machine is not responding, and no upgrade can start while a control plane or etcd machine is down: {why}"
+                    "the machine is not responding, and no upgrade can start while a control \
+                     plane or etcd machine is down: {why}"
                 )),
                 Some(Ok((report, reported))) => {
                     entry.running = Some(report.running);
-                    reasons.extend(reported.iter().take(MAX_REASONS_PER_MACHINE).map(|why| truncate_note(why)));
+                    reasons.extend(
+                        reported
+                            .iter()
+                            .take(MAX_REASONS_PER_MACHINE)
+                            .map(|why| truncate_note(why)),
+                    );
                     reasons.extend(
                         report
                             .rollback_reason(version)
@@ -257,13 +267,20 @@ impl Rollout {
                             .map(|why| rollback_refusal(&truncate_note(why))),
                     );
                     if report.running == version && has_extensions {
-                        reasons.extend(extensions[&report.architecture].preflight_failure(report, retry));
+                        reasons.extend(
+                            extensions[&report.architecture].preflight_failure(report, retry),
+                        );
                     }
                     if report.running != version && !has_release {
-                        reasons.push(format!("the machine runs version {}, but the rollout leader {} runs {version}: specify the release that all machines should run", report.running, self.leader));
+                        reasons.push(format!(
+                            "the machine runs version {}, but the rollout leader {} runs \
+                             {version}: specify the release that all machines should run",
+                            report.running, self.leader
+                        ));
                     } else if report.running > version && !self.options.downgrade {
                         reasons.push(format!(
-                            "the machine runs version {}, which is newer than {version}: pass --downgrade to downgrade it",
+                            "the machine runs version {}, which is newer than {version}: pass \
+                             --downgrade to downgrade it",
                             report.running
                         ));
                     }
@@ -313,7 +330,8 @@ fn check_two_etcd_members(
     }
     (members.len() == 2).then(|| {
         format!(
-            "etcd has only two members, {}, and loses quorum if either restarts: add a third member",
+            "etcd has only two members, {}, and loses quorum if either restarts: add a third \
+             member",
             members.join(" and ")
         )
     })

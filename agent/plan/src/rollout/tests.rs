@@ -77,7 +77,10 @@ fn rollout_of_200_machines_never_exceeds_max_unavailable() {
             "the rollout must reach max unavailable"
         );
         assert!(
-            world.record.message.starts_with("waiting for these workers to be reachable and healthy before upgrading them: w2, w101, w195"),
+            world.record.message.starts_with(
+                "waiting for these workers to be reachable and healthy before upgrading them: w2, \
+                 w101, w195"
+            ),
             "{}",
             world.record.message
         );
@@ -189,7 +192,8 @@ fn site_power_loss_at_any_time_causes_no_rollback() {
             if world.record.phase == RolloutPhase::Stopped {
                 assert!(
                     world.record.message.starts_with(&format!(
-                        "{late}: the machine's upgrade timed out after 30m: the machine is not responding"
+                        "{late}: the machine's upgrade timed out after 30m: the machine is not \
+                         responding"
                     )),
                     "{}",
                     world.record.message

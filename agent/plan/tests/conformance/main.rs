@@ -201,7 +201,8 @@ impl Kubeadm {
                     let [kubeadms, ours] = values;
                     let times = reasons.len();
                     faults.push(format!(
-                        "{version} {name}: {path}: kubeadm {kubeadms:?}, ours {ours:?}: listed {times} times"
+                        "{version} {name}: {path}: kubeadm {kubeadms:?}, ours {ours:?}: listed \
+                         {times} times"
                     ));
                 }
                 reasons.into_iter().for_each(|row| used[row] = true);

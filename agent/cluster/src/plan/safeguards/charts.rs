@@ -69,7 +69,11 @@ impl Plan {
         self.blockers.extend(unknown.map(|machine| Blocker {
             kind: BlockerKind::Unreachable,
             machine: Some(machine.name.clone()),
-            message: format!("cannot change chart {}: the state of {} is unknown, and that machine may have the chart's generated passwords and certificates", record.name, machine.name),
+            message: format!(
+                "cannot change chart {}: the state of {} is unknown, and that machine may have \
+                 the chart's generated passwords and certificates",
+                record.name, machine.name
+            ),
             next: "start the machine, or set state: gone if it no longer exists".to_owned(),
         }));
     }

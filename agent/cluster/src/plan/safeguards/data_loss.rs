@@ -16,7 +16,9 @@ impl Blocker {
                 disks.join(", and ")
             ),
             next: format!(
-                "boot the machine from its disk, or repair the disk and keep its data (docs/operations/reinstall.md); to give up its data, including any etcd data and local backups, add --erase-installation {name}"
+                "boot the machine from its disk, or repair the disk and keep its data \
+                 (docs/operations/reinstall.md); to give up its data, including any etcd data and \
+                 local backups, add --erase-installation {name}"
             ),
         }
     }
@@ -79,8 +81,11 @@ impl Review<'_> {
             found.block(
                 BlockerKind::EndpointRemoved,
                 Some(name),
-                format!("cannot remove {name}: {user} still uses it as the Kubernetes API endpoint"),
-                "apply the new endpoint without state: removed, reboot all machines (docs/operations/endpoint.md), and then remove the machine",
+                format!(
+                    "cannot remove {name}: {user} still uses it as the Kubernetes API endpoint"
+                ),
+                "apply the new endpoint without state: removed, reboot all machines \
+                 (docs/operations/endpoint.md), and then remove the machine",
             );
         }
     }

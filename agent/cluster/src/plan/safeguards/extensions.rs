@@ -48,7 +48,11 @@ impl Review<'_> {
                 found.block(
                     BlockerKind::MissingExtension,
                     Some(&machine.name),
-                    format!("the config of {} names the extension {name}, but there is no file of it{for_level}", machine.name),
+                    format!(
+                        "the config of {} names the extension {name}, but there is no file of \
+                         it{for_level}",
+                        machine.name
+                    ),
                     "add the extension's file to extensionFiles in the cluster file",
                 );
             }

@@ -32,11 +32,13 @@ impl Review<'_> {
                 BlockerKind::OlderRevision,
                 Some(name),
                 format!("{stored}, but this file is from {own}"),
-                "check out the newest commit; to undo the newer changes, revert them in a new commit or add --allow-older-revision",
+                "check out the newest commit; to undo the newer changes, revert them in a new \
+                 commit or add --allow-older-revision",
             ),
             Some(_) => {}
             None => found.warn(format!(
-                "{stored}, and this file may be older because Git reports no commit for it; use a Git checkout, or pass --revision-time"
+                "{stored}, and this file may be older because Git reports no commit for it; use a \
+                 Git checkout, or pass --revision-time"
             )),
         }
     }
@@ -53,7 +55,8 @@ impl Review<'_> {
                 BlockerKind::RevocationDropped,
                 Some(name),
                 format!("{name} would accept revoked client certificates again"),
-                "add the machine's cluster.revokedClients entries to the cluster file, or add --drop-revocations",
+                "add the machine's cluster.revokedClients entries to the cluster file, or add \
+                 --drop-revocations",
             );
         }
     }

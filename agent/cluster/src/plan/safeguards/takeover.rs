@@ -39,10 +39,16 @@ impl Review<'_> {
             && !needs_health
             && plan.has_action(&[Action::UpdateConfig])
         {
-            blockers.push(blocker(BlockerKind::TakeoverUnreachable,
-format!("cannot compare the new configs with the old control planes: {}", failure.message),
-"restore access to the Kubernetes API and etcd; if that needs a config change, write the config with machinectl render --machine-config NAME, and send it with machinectl apply-config",
-));
+            blockers.push(blocker(
+                BlockerKind::TakeoverUnreachable,
+                format!(
+                    "cannot compare the new configs with the old control planes: {}",
+                    failure.message
+                ),
+                "restore access to the Kubernetes API and etcd; if that needs a config change, \
+                 write the config with machinectl render --machine-config NAME, and send it with \
+                 machinectl apply-config",
+            ));
         }
         warnings.extend(settings::warnings(takeover));
         for (blocks, findings) in [
@@ -63,7 +69,8 @@ format!("cannot compare the new configs with the old control planes: {}", failur
         if goal.bootstrap {
             found.push(blocker(
                 BlockerKind::TakeoverBootstrap,
-                "--bootstrap is refused during a takeover, because it would start a second, empty cluster",
+                "--bootstrap is refused during a takeover, because it would start a second, empty \
+                 cluster",
                 "omit --bootstrap; new machines join the running cluster",
             ));
         }
@@ -78,7 +85,8 @@ format!("cannot compare the new configs with the old control planes: {}", failur
             found.push(blocker(
                 BlockerKind::TakeoverVersion,
                 "the minor versions of Kubernetes and etcd cannot change during a takeover",
-                "restore cluster.kubernetesVersion and remove rollout.etcd; upgrade after the takeover is finished",
+                "restore cluster.kubernetesVersion and remove rollout.etcd; upgrade after the \
+                 takeover is finished",
             ));
         }
         let removed = self
@@ -92,8 +100,10 @@ format!("cannot compare the new configs with the old control planes: {}", failur
         {
             found.push(blocker(
                 BlockerKind::TakeoverTwoVoters,
-                "the join takes etcd from one voter to two; the Kubernetes API then stops if either machine fails",
-                "to accept this until a third control plane joins or the old one is retired, add --allow-two-voters",
+                "the join takes etcd from one voter to two; the Kubernetes API then stops if \
+                 either machine fails",
+                "to accept this until a third control plane joins or the old one is retired, add \
+                 --allow-two-voters",
             ));
         }
         found
@@ -160,7 +170,8 @@ fn core_dns_blocker(survey: &Survey) -> Option<Blocker> {
                 "finishing the takeover replaces CoreDNS, which would lose {}",
                 losses.join(", ")
             ),
-            "to keep your CoreDNS, set cluster.dns.enabled to false; otherwise remove these additions from the Corefile and from the Deployment kube-system/coredns",
+            "to keep your CoreDNS, set cluster.dns.enabled to false; otherwise remove these \
+             additions from the Corefile and from the Deployment kube-system/coredns",
         )),
         Err(why) => Some(blocker(
             BlockerKind::TakeoverUnreachable,

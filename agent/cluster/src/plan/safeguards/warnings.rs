@@ -18,7 +18,9 @@ impl Review<'_> {
             found.warn("the rollout is not started until the workers can be updated".to_owned());
         }
         found.warn(format!(
-            "healthy workers are not updated while the state of {} is unknown, because the same change may have broken that machine; repair it, set state: gone, or select the other machines with -n",
+            "healthy workers are not updated while the state of {} is unknown, because the same \
+             change may have broken that machine; repair it, set state: gone, or select the other \
+             machines with -n",
             lost.name
         ));
     }
@@ -30,7 +32,9 @@ impl Review<'_> {
         );
         let running = self.inputs.survey.upgrade_gates.as_ref();
         if !has_ended && running.is_some_and(|gates| *gates != self.inputs.goal.gates) {
-            let warning = "the rollout in progress keeps the gates that it started with, which differ from rollout.waitFor; to use the file's gates, run machinectl rollout abort, then machinectl apply";
+            let warning = "the rollout in progress keeps the gates that it started with, which \
+                           differ from rollout.waitFor; to use the file's gates, run machinectl \
+                           rollout abort, then machinectl apply";
             found.warn(warning.to_owned());
         }
     }
@@ -38,7 +42,8 @@ impl Review<'_> {
     pub(super) fn warn_about_ignored_windows(&self, found: &mut Findings) {
         let goes_down = |step: &Step| matches!(step.action, Action::Reboot | Action::Reset);
         if self.inputs.goal.has_maintenance_windows && self.plan.steps.iter().any(goes_down) {
-            let warning = "rollout.maintenanceWindows applies only to rollouts; the reboots and resets of this plan do not wait for a window";
+            let warning = "rollout.maintenanceWindows applies only to rollouts; the reboots and \
+                           resets of this plan do not wait for a window";
             found.warn(warning.to_owned());
         }
     }

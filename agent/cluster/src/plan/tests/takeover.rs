@@ -480,7 +480,9 @@ fn security_setting_blocks_until_the_file_has_an_equivalent() {
         ),
         (
             "oidc-issuer-url=https://id.example",
-            "authenticationConfiguration: '{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration, jwt: [{issuer: {url: \"https://id.example\", audiences: [k]}, claimMappings: {username: {claim: sub, prefix: id}}}]}'",
+            "authenticationConfiguration: '{apiVersion: apiserver.config.k8s.io/v1, kind: \
+             AuthenticationConfiguration, jwt: [{issuer: {url: \"https://id.example\", \
+             audiences: [k]}, claimMappings: {username: {claim: sub, prefix: id}}}]}'",
         ),
     ] {
         assert_eq!(api_server_blockers(old, ""), [TakeoverSecurity], "{old}");

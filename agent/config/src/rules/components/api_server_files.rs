@@ -59,7 +59,8 @@ fn check_plugin_file(
         quote_and_truncate(name)
     );
     Err(ValueError::new(message).with_hint(
-        "add the admission plugin's file to cluster.apiServer.files under that name, or replace path: with an inline configuration:",
+        "add the admission plugin's file to cluster.apiServer.files under that name, or replace \
+         path: with an inline configuration:",
     ))
 }
 
@@ -121,7 +122,8 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
     };
     if audiences == 0 {
         return Err(error("must have at least one audience").with_hint(
-            "list the OIDC client ID that the tokens are issued for, such as audiences: [kubernetes]",
+            "list the OIDC client ID that the tokens are issued for, such as audiences: \
+             [kubernetes]",
         ));
     }
     if audiences > 1 && text("audienceMatchPolicy") != Some("MatchAny") {
@@ -143,9 +145,10 @@ fn check_jwt_authenticator(authenticator: &YamlNode) -> Result<(), ValueError> {
         }
         if claim && mapping_field("prefix").is_none_or(YamlNode::is_null) {
             let message = format!("has no prefix in the claim mapping for {name}");
-            return Err(
-                error(&message).with_hint("set prefix: '' in the claim mapping if you want no prefix for the JWT claim's values")
-            );
+            return Err(error(&message).with_hint(
+                "set prefix: '' in the claim mapping if you want no prefix for the JWT claim's \
+                 values",
+            ));
         }
     }
     Ok(())

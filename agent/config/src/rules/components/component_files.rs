@@ -122,7 +122,8 @@ pub(super) fn validate_and_add_files(
             report.reject_value(
                 &at,
                 error.with_hint(
-                    "store the private key in a Kubernetes Secret, and use it from a pod in the cluster",
+                    "store the private key in a Kubernetes Secret, and use it from a pod in the \
+                     cluster",
                 ),
             );
         }
@@ -343,7 +344,8 @@ fn check_file_name(name: &str) -> Result<(), ValueError> {
     }
     Err(
         ValueError::new("is not a valid name for a control plane component's file").with_hint(
-            "use a file name without a directory: at most 100 letters, digits, dots, dashes and underscores, starting with a letter or digit",
+            "use a file name without a directory: at most 100 letters, digits, dots, dashes and \
+             underscores, starting with a letter or digit",
         ),
     )
 }
@@ -395,7 +397,8 @@ fn validated_text(
         .and_then(|rest| rest.strip_prefix('/'));
     if kind != spec.kind || file_version.is_none() {
         return Err(ValueError::new(format!(
-            "the component's embedded configuration file must be of kind {}, in that kind's API group",
+            "the component's embedded configuration file must be of kind {}, in that kind's API \
+             group",
             spec.kind
         ))
         .with_hint(expected()));
@@ -421,9 +424,10 @@ fn validated_text(
                 Some(supported) => {
                     error.with_hint(format!("use apiVersion: {}/{supported}", spec.group))
                 }
-                None => {
-                    error.with_hint("this component configuration file requires a newer Kubernetes version; remove the field")
-                }
+                None => error.with_hint(
+                    "this component configuration file requires a newer Kubernetes version; \
+                     remove the field",
+                ),
             });
         }
         args::check_flag_supported(spec.flag, spec.component, version)?;
@@ -438,7 +442,10 @@ fn validated_text(
         let error = ValueError::new(
             "turns off anonymous access, which kubelet needs to probe the API server's health",
         );
-        return Err(error.with_hint("allow the health endpoints with anonymous: {enabled: true, conditions: [{path: /livez}, {path: /readyz}, {path: /healthz}]}"));
+        return Err(error.with_hint(
+            "allow the health endpoints with anonymous: {enabled: true, conditions: [{path: \
+             /livez}, {path: /readyz}, {path: /healthz}]}",
+        ));
     }
     if spec.field != SCHEDULER_FILE_SPEC.field {
         return Ok(text.to_owned());
@@ -456,12 +463,16 @@ fn validated_text(
 fn check_audit_policy(root: &YamlNode) -> Result<(), ValueError> {
     const LEVELS: [&str; 4] = ["None", "Metadata", "Request", "RequestResponse"];
     let Some(YamlValue::List(rules)) = root.get("rules").map(|rules| &rules.body) else {
-        return Err(ValueError::new("the audit policy has no rules")
-            .with_hint("add at least one audit rule; for example, rules: [{level: Metadata}] logs the user, verb and resource of every request"));
+        return Err(ValueError::new("the audit policy has no rules").with_hint(
+            "add at least one audit rule; for example, rules: [{level: Metadata}] logs the user, \
+             verb and resource of every request",
+        ));
     };
     if rules.is_empty() {
-        return Err(ValueError::new("the audit policy has no rules")
-            .with_hint("add at least one audit rule; for example, rules: [{level: Metadata}] logs the user, verb and resource of every request"));
+        return Err(ValueError::new("the audit policy has no rules").with_hint(
+            "add at least one audit rule; for example, rules: [{level: Metadata}] logs the user, \
+             verb and resource of every request",
+        ));
     }
     for rule in rules {
         let level = rule

@@ -165,7 +165,8 @@ pub(super) const FLAG_VALUE_RULES: &[FlagValueRule] = &[
         flag: "anonymous-auth",
         since: 20,
         is_rejected: is_false_flag_value,
-        message: "kubelet's health probes are anonymous, so they would fail and kubelet would restart the API server if anonymous-auth is false",
+        message: "kubelet's health probes are anonymous, so they would fail and kubelet would \
+                  restart the API server if anonymous-auth is false",
         hint: "remove the flag; from v1.32 on anonymous-auth=false is supported, and the health endpoints stay open",
     },
     FlagValueRule {

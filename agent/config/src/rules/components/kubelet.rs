@@ -109,7 +109,8 @@ fn validate_annotations(
     // Leave half of the limit for annotations from other sources.
     if total_bytes > MAX_ANNOTATIONS_BYTES / 2 {
         let error = ValueError::new(format!(
-            "the annotations total {total_bytes} bytes, which is too large: they share a node's limit of 256 KiB with those from other sources"
+            "the annotations total {total_bytes} bytes, which is too large: they share a node's \
+             limit of 256 KiB with those from other sources"
         ));
         report.reject_value(
             at,

@@ -260,7 +260,8 @@ fn image_gc_threshold_error(config: &Map<String, Value>) -> Option<KubeletFieldE
         let error = ValueError::new(
             "the low image garbage collection threshold must be less than the high threshold",
         );
-        let hint = "the defaults are 80 for the low threshold and 85 for the high threshold of image garbage collection";
+        let hint = "the defaults are 80 for the low threshold and 85 for the high threshold of \
+                    image garbage collection";
         (field, None, error.with_hint(hint))
     })
 }

@@ -62,7 +62,10 @@ pub(super) fn validate_registry_credentials(
                 );
                 report.reject_value(
                     &at,
-                    error.with_hint("write the registry client certificate and key in PEM, each as a YAML block after |"),
+                    error.with_hint(
+                        "write the registry client certificate and key in PEM, each as a YAML \
+                         block after |",
+                    ),
                 );
                 None
             }

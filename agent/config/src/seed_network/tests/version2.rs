@@ -64,7 +64,8 @@ fn entries_have_the_meaning_of_the_equivalent_machine_config() {
         ),
         (
             "ens3: {dhcp4: true, addresses: ['2001:db8::2/120'], gateway6: '2001:db8::1'}",
-            "{name: ens3, dhcp: true, dhcpOptions: {ipv6: false}, addresses: ['2001:db8::2/120'], routes: [{to: '::/0', via: '2001:db8::1'}]}",
+            "{name: ens3, dhcp: true, dhcpOptions: {ipv6: false}, addresses: ['2001:db8::2/120'], \
+             routes: [{to: '::/0', via: '2001:db8::1'}]}",
         ),
         (
             "all: {match: {name: '*'}, dhcp4: yes, accept-ra: on}, ens4: {addresses: [192.0.2.11/24], mtu: 9000}",
@@ -76,11 +77,16 @@ fn entries_have_the_meaning_of_the_equivalent_machine_config() {
         ),
         (
             "ens3: {dhcp4: true}, ens4: {dhcp4: true, dhcp4-overrides: {route-metric: 200}}",
-            "{name: ens3, dhcp: true, dhcpOptions: {ipv6: false, routeMetric: 100}}, {name: ens4, dhcp: true, dhcpOptions: {ipv6: false, routeMetric: 200}}",
+            "{name: ens3, dhcp: true, dhcpOptions: {ipv6: false, routeMetric: 100}}, {name: ens4, \
+             dhcp: true, dhcpOptions: {ipv6: false, routeMetric: 200}}",
         ),
         (
-            "ens3: {addresses: [192.0.2.11/32], routes: [{to: default, via: 192.0.2.1, on-link: true, table: 10, metric: 5}, {to: 198.51.100.9, scope: link}], routing-policy: [{from: 192.0.2.11, table: 10}]}",
-            "{name: ens3, addresses: [192.0.2.11/32], routes: [{to: default, via: 192.0.2.1, onLink: true, table: 10, metric: 5}, {to: 198.51.100.9/32}], routingRules: [{from: 192.0.2.11/32, table: 10}]}",
+            "ens3: {addresses: [192.0.2.11/32], routes: [{to: default, via: 192.0.2.1, on-link: \
+             true, table: 10, metric: 5}, {to: 198.51.100.9, scope: link}], routing-policy: \
+             [{from: 192.0.2.11, table: 10}]}",
+            "{name: ens3, addresses: [192.0.2.11/32], routes: [{to: default, via: 192.0.2.1, \
+             onLink: true, table: 10, metric: 5}, {to: 198.51.100.9/32}], routingRules: [{from: \
+             192.0.2.11/32, table: 10}]}",
         ),
     ] {
         let expected = config_network(&format!("{{interfaces: [{interfaces}]}}"));

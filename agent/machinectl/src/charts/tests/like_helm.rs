@@ -34,7 +34,8 @@ fn last_duplicate_variable_wins_unless_the_first_is_used() {
 
 #[test]
 fn hooks_and_the_keep_policy_ignore_case() {
-    let text = "{apiVersion: v1, kind: Secret, metadata: {name: a, annotations: {helm.sh/hook: Pre-Install, helm.sh/resource-policy: Keep}}}";
+    let text = "{apiVersion: v1, kind: Secret, metadata: {name: a, annotations: {helm.sh/hook: \
+                Pre-Install, helm.sh/resource-policy: Keep}}}";
     let content = objects::parse(text, "apps").unwrap();
     assert!(objects::is_left_to_helm(&content.objects[0].body, false));
 }
@@ -43,7 +44,8 @@ fn hooks_and_the_keep_policy_ignore_case() {
 fn random_checksum_follows_a_config_map_without_generated_values() {
     let workload = |level: &str| {
         let text = config_map(&format!("level: {level}"))
-            + "---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: a}, spec: {template: {metadata: {annotations: {sum: RANDOM}}}}}";
+            + "---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: a}, spec: {template: \
+               {metadata: {annotations: {sum: RANDOM}}}}}";
         render(&text, &"a".repeat(64), None).objects.remove(1).body
     };
     assert_ne!(workload("info"), workload("debug"));

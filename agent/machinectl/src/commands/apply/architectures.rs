@@ -61,6 +61,9 @@ pub(super) async fn check_new_machine(
             "{} is {other}, but the agent on {older} supports only x86-64 machines",
             link.target().label()
         ))
-        .with_next_step("upgrade the control planes first: set release.version and release.files to a release with arm64 support")),
+        .with_next_step(
+            "upgrade the control planes first: set release.version and release.files to a release \
+             with arm64 support",
+        )),
     }
 }

@@ -44,10 +44,14 @@ impl ManagedCluster {
         let rendered =
             definition.render_with_charts(entry, id, Some(version), &file.configs.chart_manifests);
         rendered.map_err(|problems| {
-            let problems: Vec<_> = problems.into_iter().map(|one| (one.file, one.error)).collect();
+            let problems: Vec<_> = problems
+                .into_iter()
+                .map(|one| (one.file, one.error))
+                .collect();
             let problems = files::problems_to_failure(&file.path, &problems).message;
             Failure::refused(format!(
-                "{}: the config is not valid for Kubernetes {version}, which is still in force: {problems}",
+                "{}: the config is not valid for Kubernetes {version}, which is still in force: \
+                 {problems}",
                 entry.name
             ))
         })

@@ -257,7 +257,10 @@ impl Run<'_> {
             return Err(Failure::failed(format!(
                 "apply stopped because a completed step is needed again: {described}"
             ))
-            .with_next_step("see what still differs with machinectl diff, and check that nobody else is changing the cluster"));
+            .with_next_step(
+                "see what still differs with machinectl diff, and check that nobody else is \
+                 changing the cluster",
+            ));
         }
         Ok(())
     }
@@ -306,9 +309,12 @@ fn confirm(plan: &Plan) -> Result<BTreeSet<StepKey>, Failure> {
     if plan.has_changes() {
         if !std::io::stdin().is_terminal() {
             return Err(Failure::usage(
-                "nothing was changed: the plan needs confirmation, but standard input is not a terminal",
+                "nothing was changed: the plan needs confirmation, but standard input is not a \
+                 terminal",
             )
-            .with_next_step("to apply the plan without a prompt, run the same command with --yes"));
+            .with_next_step(
+                "to apply the plan without a prompt, run the same command with --yes",
+            ));
         }
         crate::tell!("To carry out these steps, type yes");
         let mut line = String::new();

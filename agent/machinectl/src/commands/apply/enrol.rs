@@ -151,8 +151,14 @@ impl Executor<'_> {
                 .map(drop)
         };
         sent.map_err(|failure| {
-            let version = config.config.configured_kubernetes_version().to_minor_string();
-            let next = format!("if the machine's OS image is too old or too new, boot an image that contains Kubernetes {version}");
+            let version = config
+                .config
+                .configured_kubernetes_version()
+                .to_minor_string();
+            let next = format!(
+                "if the machine's OS image is too old or too new, boot an image that contains \
+                 Kubernetes {version}"
+            );
             match failure.kind {
                 FailureKind::Refused => cluster.scrub(failure).with_next_step(next),
                 _ => cluster.scrub(failure),

@@ -56,7 +56,8 @@ impl Executor<'_> {
                 let remaining = steps.len() - index - 1;
                 if remaining > 0 {
                     failure.message += &format!(
-                        "\napply stopped at this failure; steps of this phase that were not started: {remaining}"
+                        "\napply stopped at this failure; steps of this phase that were not \
+                         started: {remaining}"
                     );
                 }
                 failure
@@ -379,7 +380,10 @@ impl Executor<'_> {
                 "the rollout of {} is {}: {}",
                 ended.version, ended.state, ended.message
             ))
-            .with_next_step("continue with machinectl rollout resume, or end it with machinectl rollout abort; then run machinectl apply again")),
+            .with_next_step(
+                "continue with machinectl rollout resume, or end it with machinectl rollout \
+                 abort; then run machinectl apply again",
+            )),
         }
     }
 

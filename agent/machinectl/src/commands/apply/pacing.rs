@@ -125,7 +125,8 @@ impl Executor<'_> {
             GateVerdict::Open => progress.print_if_changed("gates", "open"),
             GateVerdict::Unsupported => {
                 crate::tell!(
-                    "warning: the {verb} of {name} does not wait for rollout.waitFor, because the control planes' agents are too old to check gates; upgrade the control planes"
+                    "warning: the {verb} of {name} does not wait for rollout.waitFor, because the \
+                     control planes' agents are too old to check gates; upgrade the control planes"
                 );
             }
             GateVerdict::Closed(reason) => return Err(self.gate_timeout(name, verb, &reason)),
@@ -166,11 +167,13 @@ impl Executor<'_> {
         let flags = self.cluster.file.rollout.drain_args().as_flags();
         let bypass = command!("machinectl {} -n {}", verb, name);
         Failure::unreachable(format!(
-            "the {verb} of {name} was not started, because a gate of rollout.waitFor is still closed after {}: {reason}",
+            "the {verb} of {name} was not started, because a gate of rollout.waitFor is still \
+             closed after {}: {reason}",
             format_duration(self.args.timeout)
         ))
         .with_next_step(format!(
-            "run machinectl apply again when the application has recovered; if the gate cannot open before this {verb}, skip the gates with: {bypass}{flags}"
+            "run machinectl apply again when the application has recovered; if the gate cannot \
+             open before this {verb}, skip the gates with: {bypass}{flags}"
         ))
     }
 }

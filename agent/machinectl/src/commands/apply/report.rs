@@ -43,7 +43,8 @@ pub(super) fn fail_if_machines_were_skipped(survey: &Survey, plan: &Plan) -> Res
     let untrusted: Vec<_> = untrusted.map(|machine| machine.name.clone()).collect();
     let next = if !untrusted.is_empty() {
         format!(
-            "authentication with {} failed: check the addresses, use the cluster's newest secrets file, and check your clock and cluster.revokedClients",
+            "authentication with {} failed: check the addresses, use the cluster's newest secrets \
+             file, and check your clock and cluster.revokedClients",
             list_names(&untrusted)
         )
     } else if skipped().any(SurveyedMachine::awaits_enrolment) {

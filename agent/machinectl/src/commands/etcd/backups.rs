@@ -156,7 +156,8 @@ pub(super) async fn download_and_verify(
         Ok(format!("{size} bytes, sha256 {digest}"))
     } else {
         Err(Failure::failed(format!(
-            "{}: etcd backup {} no longer matches its verified checksum, so the machine's disk may be failing; the download was discarded",
+            "{}: etcd backup {} no longer matches its verified checksum, so the machine's disk \
+             may be failing; the download was discarded",
             link.target(),
             backup.name
         ))

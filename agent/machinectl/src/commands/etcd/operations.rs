@@ -185,7 +185,8 @@ fn encrypted_secrets(file: &File) -> Vec<EncryptedSecret> {
         Ok(found) => found.into_iter().map(to_proto).collect(),
         Err(why) => {
             crate::tell!(
-                "cannot determine which encryption keys the etcd snapshot's Secrets need, so the recovery continues without that check: {why}"
+                "cannot determine which encryption keys the etcd snapshot's Secrets need, so the \
+                 recovery continues without that check: {why}"
             );
             Vec::new()
         }

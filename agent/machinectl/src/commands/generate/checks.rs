@@ -36,7 +36,8 @@ pub(super) fn print_config_warnings(
         .peekable();
     if named.peek().is_some() && named.all(ipv6) && args.service_subnet.is_none() {
         lines.insert(
-            "pods and services will get IPv4 addresses; for IPv6-only machines, pass --pod-subnet fd00:10:244::/56 --service-subnet fd00:10:96::/112"
+            "pods and services will get IPv4 addresses; for IPv6-only machines, pass --pod-subnet \
+             fd00:10:244::/56 --service-subnet fd00:10:96::/112"
                 .to_owned(),
         );
     }
@@ -67,8 +68,13 @@ fn to_addresses(machines: &[(String, Role, IpAddr)]) -> Vec<MachineAddresses> {
 }
 
 pub(super) fn virtual_ip_conflict_error(name: &str) -> Failure {
-    Failure::usage(format!("machine {name} has the same address as the virtual IP"))
-        .with_next_step("choose an unused address for the virtual IP: it moves between the control planes on failover")
+    Failure::usage(format!(
+        "machine {name} has the same address as the virtual IP"
+    ))
+    .with_next_step(
+        "choose an unused address for the virtual IP: it moves between the control planes on \
+         failover",
+    )
 }
 
 /// Checks that no machine address is inside the pod or service subnet, and that the pod subnet is
@@ -102,7 +108,8 @@ pub(super) fn check_subnets(
     let problems = addresses::subnet_problems(config, &machines, nodes);
     match problems.first() {
         Some(first) if strict => Err(Failure::usage(first.clone()).with_next_step(
-            "choose other ranges with --pod-subnet and --service-subnet, or pass --force to keep these",
+            "choose other ranges with --pod-subnet and --service-subnet, or pass --force to keep \
+             these",
         )),
         _ => {
             for text in problems {

@@ -186,8 +186,13 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     let secrets_path = folder.join("secrets.yaml");
     let (text, secrets) = load_or_generate_secrets(args.secrets.as_deref(), &secrets_path)?;
     if text.is_some() && args.control_planes.is_empty() {
-        return Err(Failure::usage("a new cluster needs at least one control plane machine")
-            .with_next_step("add --control-planes, or pass --secrets with the secrets of the cluster to join"));
+        return Err(
+            Failure::usage("a new cluster needs at least one control plane machine")
+                .with_next_step(
+                    "add --control-planes, or pass --secrets with the secrets of the cluster to \
+                     join",
+                ),
+        );
     }
     let template = if args.force {
         // `--force` replaces the existing configs, so they are not used as a template.
@@ -235,7 +240,10 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         let path = folder.join(format!("{}.yaml", node.hostname));
         if !args.force && path.symlink_metadata().is_ok() {
             return Err(Failure::usage(format!("{} already exists", path.display()))
-                .with_next_step("list only the new machines, or pass --force to regenerate all listed configs (the old files are kept as backups)"));
+                .with_next_step(
+                    "list only the new machines, or pass --force to regenerate all listed configs \
+                     (the old files are kept as backups)",
+                ));
         }
     }
     let context = if args.no_context {
@@ -281,8 +289,12 @@ fn check_endpoint(
     addresses: &[(String, Role, IpAddr)],
 ) -> Result<(), Failure> {
     if args.endpoint.is_none() && args.virtual_ip.is_none() && !has_template {
-        return Err(Failure::usage("no Kubernetes API endpoint was specified")
-            .with_next_step("pass --endpoint HOST, or --virtual-ip ADDRESS for an address that fails over between the control planes"));
+        return Err(
+            Failure::usage("no Kubernetes API endpoint was specified").with_next_step(
+                "pass --endpoint HOST, or --virtual-ip ADDRESS for an address that fails over \
+                 between the control planes",
+            ),
+        );
     }
     let endpoint = normalize_endpoint(args.endpoint.as_ref());
     checks::warn_about_endpoint_port(&endpoint, addresses);

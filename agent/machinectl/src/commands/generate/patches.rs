@@ -32,9 +32,13 @@ pub(super) fn read_patches(
     }
     for text in &args.set_file {
         let Some((field, path)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--set-file {text} is not in the form FIELD=FILE")).with_next_step(
-                "specify the config field and the file, for example cluster.apiServer.auditPolicy=audit.yaml",
-            ));
+            return Err(
+                Failure::usage(format!("--set-file {text} is not in the form FIELD=FILE"))
+                    .with_next_step(
+                        "specify the config field and the file, for example \
+                         cluster.apiServer.auditPolicy=audit.yaml",
+                    ),
+            );
         };
         let value = serde_json::Value::from(files::read_text(Path::new(path))?);
         let keys = split_field_path(field).into_iter().rev();

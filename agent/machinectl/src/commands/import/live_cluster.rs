@@ -83,8 +83,15 @@ fn connect(kubeconfig: &Path, secrets: &ClusterSecrets) -> Result<KubeClient, Fa
     if trusted.fingerprints().contains(&fingerprint) || trusted.has_issued(kube.ca_pem()) {
         return Ok(kube);
     }
-    Err(Failure::refused(format!("the imported keys belong to another cluster: {} has a different CA for {}", kubeconfig.display(), kube.url()))
-        .with_next_step("check the kubeconfig's current context, and take the keys from a control plane of that cluster"))
+    Err(Failure::refused(format!(
+        "the imported keys belong to another cluster: {} has a different CA for {}",
+        kubeconfig.display(),
+        kube.url()
+    ))
+    .with_next_step(
+        "check the kubeconfig's current context, and take the keys from a control plane of that \
+         cluster",
+    ))
 }
 
 /// Returns the version of the first etcd member that responds.
@@ -104,14 +111,19 @@ async fn query_etcd_version(
     }
     let Some(first) = failures.first() else {
         return Err(Failure::refused(
-            "no Node has an internal IP address and the label node-role.kubernetes.io/control-plane",
+            "no Node has an internal IP address and the label \
+             node-role.kubernetes.io/control-plane",
         )
         .with_next_step("add the label to the Nodes of the control planes"));
     };
     // A member that is down must not hide another member's refusal of the imported CA.
     let messages: Vec<_> = failures.iter().map(|one| one.message.as_str()).collect();
-    Err(Failure::new(first.kind, messages.join("; "))
-        .with_next_step("check that the etcd CA belongs to this cluster and that this computer can reach port 2379, or pass --etcd-version"))
+    Err(
+        Failure::new(first.kind, messages.join("; ")).with_next_step(
+            "check that the etcd CA belongs to this cluster and that this computer can reach port \
+             2379, or pass --etcd-version",
+        ),
+    )
 }
 
 #[cfg(test)]

@@ -68,13 +68,18 @@ pub(super) fn missing_secrets_reason(
             file,
         });
     }
-    membership.external_etcd.then(|| ExistingSecretsRequiredReason {
-        why: "an external etcd requires a client certificate, which automatically generated secrets do not include".to_owned(),
-        prerequisite: Some(
-            "machinectl gen secrets -o secrets.yaml --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
-        ),
-        file: Some("secrets.yaml"),
-    })
+    membership
+        .external_etcd
+        .then(|| ExistingSecretsRequiredReason {
+            why: "an external etcd requires a client certificate, which automatically generated \
+                  secrets do not include"
+                .to_owned(),
+            prerequisite: Some(
+                "machinectl gen secrets -o secrets.yaml --etcd-ca FILE --etcd-certificate FILE \
+                 --etcd-key FILE",
+            ),
+            file: Some("secrets.yaml"),
+        })
 }
 
 /// Returns the flags, with suggested values, that would fix the import's problems. Returns `None`

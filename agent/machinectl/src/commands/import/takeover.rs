@@ -24,8 +24,12 @@ const PLACEHOLDER_ID: &str = "00000000";
 
 pub(super) async fn import_kubeadm(args: &ImportKubeadmArgs) -> Result<(), Failure> {
     let (Some(pki), Some(manifests)) = (args.pki.as_deref(), args.manifests.as_deref()) else {
-        return Err(Failure::usage("--takeover requires --pki and --manifests")
-            .with_next_step("copy /etc/kubernetes from a control plane, and pass its pki and manifests directories"));
+        return Err(
+            Failure::usage("--takeover requires --pki and --manifests").with_next_step(
+                "copy /etc/kubernetes from a control plane, and pass its pki and manifests \
+                 directories",
+            ),
+        );
     };
     let options = import_options(args, PLACEHOLDER_ID.to_owned(), &ExistingConfigs::default())?;
     let copied = CopiedFiles {
@@ -145,8 +149,12 @@ fn write_files(
     )
     .map_err(|invalid| invalid.failure)?;
     if !args.place.force && path.symlink_metadata().is_ok() && files::read_text(&path)? != text {
-        return Err(Failure::usage(format!("{} already exists", path.display()))
-            .with_next_step("choose another output directory with -o, or pass --force to replace the cluster file"));
+        return Err(
+            Failure::usage(format!("{} already exists", path.display())).with_next_step(
+                "choose another output directory with -o, or pass --force to replace the cluster \
+                 file",
+            ),
+        );
     }
     files::create_dirs(&folder, FilePermissions::Owner)?;
     if existing.is_none() {
@@ -167,7 +175,8 @@ fn write_files(
     crate::tell!("wrote {}", path.display());
     if config.virtual_ip().is_none() {
         crate::tell!(
-            "note: the endpoint {} is assumed to be an external load balancer; if keepalived or kube-vip on the old machines holds the address, set cluster.virtualIP",
+            "note: the endpoint {} is assumed to be an external load balancer; if keepalived or \
+             kube-vip on the old machines holds the address, set cluster.virtualIP",
             config.control_plane_endpoint()
         );
     }

@@ -102,7 +102,8 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
             None => {
                 let message = "there is no rotation step to revert: the secrets contain only one encryption key";
                 return Err(Failure::usage(message).with_next_step(
-                    "the secrets from before the key rotation's final step are in the same directory, as secrets.yaml.oldN",
+                    "the secrets from before the key rotation's final step are in the same \
+                     directory, as secrets.yaml.oldN",
                 ));
             }
         }
@@ -117,7 +118,8 @@ pub(super) fn rotate_encryption_key(args: &RotateEncryptionKeyArgs) -> Result<()
     };
     if step == Some(KeyRotationStep::RemoveOldKey) && !args.rewritten {
         return Err(Failure::usage(
-            "the final step removes the old encryption key: any Secret that has not been rewritten with the new key would become unreadable",
+            "the final step removes the old encryption key: any Secret that has not been \
+             rewritten with the new key would become unreadable",
         )
         .with_next_step(format!("{rewrite}\n  then: {rotate_command} --rewritten")));
     }
@@ -201,9 +203,12 @@ fn with_decryption_key(
     }
     if current.next.is_some() || current.previous.is_some() {
         return Err(Failure::usage(
-            "cannot add the --read-with key: a key rotation is already in progress, and the control planes can hold at most two encryption keys",
+            "cannot add the --read-with key: a key rotation is already in progress, and the \
+             control planes can hold at most two encryption keys",
         )
-        .with_next_step("finish or revert the rotation first; see machinectl rotate encryption-key --help"));
+        .with_next_step(
+            "finish or revert the rotation first; see machinectl rotate encryption-key --help",
+        ));
     }
     Ok(EncryptionKeys {
         previous: Some(key),
@@ -219,7 +224,8 @@ fn apply_command(
 ) -> Result<String, Failure> {
     let Some((_, first)) = control_planes.first() else {
         return Err(Failure::usage(
-            "cannot rotate the encryption key: the directory contains no control plane config for this cluster",
+            "cannot rotate the encryption key: the directory contains no control plane config for \
+             this cluster",
         )
         .with_next_step("specify the directory that `gen config` wrote"));
     };
@@ -230,11 +236,15 @@ fn apply_command(
         .saturating_sub(control_planes.len());
     if missing > 0 {
         return Err(Failure::usage(format!(
-            "cannot rotate the encryption key: the cluster has {} control planes, but the directory contains configs for only {}",
+            "cannot rotate the encryption key: the cluster has {} control planes, but the \
+             directory contains configs for only {}",
             first.config.control_plane_addresses().len(),
             control_planes.len()
         ))
-        .with_next_step("put every control plane's config in the directory: a control plane that is left out could not decrypt the Secrets that the others write"));
+        .with_next_step(
+            "put every control plane's config in the directory: a control plane that is left out \
+             could not decrypt the Secrets that the others write",
+        ));
     }
     let mut command = "machinectl apply-config --wait".to_owned();
     for (path, _) in control_planes {
@@ -289,7 +299,10 @@ fn text_with_keys(path: &Path, text: &Secret, keys: &EncryptionKeys) -> Result<S
             "cannot edit {}: its encryption keys are not on separate lines",
             path.display()
         ))
-        .with_next_step("format encryptionKey as `gen secrets` does: at the start of a line, followed by its value"));
+        .with_next_step(
+            "format encryptionKey as `gen secrets` does: at the start of a line, followed by its \
+             value",
+        ));
     }
     Ok(new)
 }

@@ -78,7 +78,9 @@ pub(super) async fn start(common: &GlobalArgs, args: &RotateStartArgs) -> Result
         let outcome = Box::pin(start_and_finish(cluster, &holders, &local, args)).await;
         if !is_new && coverage.is_ok() {
             crate::tell!(
-                "warning: this run generated no keys: it continued the rotation to the keys in {}. If that file may have leaked too, a second rotation is needed: run this command again when the rollout is done",
+                "warning: this run generated no keys: it continued the rotation to the keys in \
+                 {}. If that file may have leaked too, a second rotation is needed: run this \
+                 command again when the rollout is done",
                 local.next_path.display()
             );
         }

@@ -311,7 +311,10 @@ async fn fetch_intermediate(link: &ApiConnection, what: Intermediate) -> Result<
         .await?;
     let value = serde_json::from_str::<Value>(&response.json);
     let value = value.map_err(|error| {
-        Failure::failed(format!("the machine's response to the plan request for the support archive is not valid JSON: {error}"))
+        Failure::failed(format!(
+            "the machine's response to the plan request for the support archive is not valid \
+             JSON: {error}"
+        ))
     })?;
     output::to_json_or_yaml(&value, OutputFormat::Yaml)
 }

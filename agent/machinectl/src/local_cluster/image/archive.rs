@@ -75,8 +75,10 @@ fn ensure_unpacked_in(
             "digest mismatch: node image archive {} has the digest {actual}, but {digest} was expected{cause}",
             image.display()
         );
-        return Err(Failure::refused(message)
-            .with_next_step("check the --image-digest value with whoever provided it, and do not use a node image that does not match"));
+        return Err(Failure::refused(message).with_next_step(
+            "check the --image-digest value with whoever provided it, and do not use a node image \
+             that does not match",
+        ));
     }
     if let Some(why) = web_page {
         return Err(Failure::failed(format!(

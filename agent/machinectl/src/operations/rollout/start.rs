@@ -128,7 +128,8 @@ pub(crate) async fn start(
     };
     if last.was_open {
         crate::tell!(
-            "this release is already being rolled out with its original options; to change them, run machinectl rollout abort and start the rollout again"
+            "this release is already being rolled out with its original options; to change them, \
+             run machinectl rollout abort and start the rollout again"
         );
     } else if !request.dry_run {
         crate::tell!(

@@ -143,7 +143,8 @@ fn stopped_rollout_is_reported_only_if_the_newest_status_shows_it() {
     let stopped = || with_rollout("cp1", "v1.37.3", "stopped", 2);
     assert_eq!(
         findings_text(&[stopped(), with_rollout("cp2", "v1.37.3", "running", 1)]),
-        "(cluster): rollout: rollout of 1.2.0: 0 of 4 machines done; stopped: w1: the machine rolled back\n  next: machinectl rollout resume\n"
+        "(cluster): rollout: rollout of 1.2.0: 0 of 4 machines done; stopped: w1: the machine \
+         rolled back\n  next: machinectl rollout resume\n"
     );
     assert_eq!(
         findings_text(&[stopped(), with_rollout("cp2", "v1.36.8", "running", 3)]),

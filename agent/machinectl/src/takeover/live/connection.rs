@@ -96,7 +96,10 @@ pub(super) fn transport_failure(url: &str, error: &(dyn Error + 'static)) -> Fai
         .and_then(std::io::Error::get_ref);
     if inner.is_some_and(|inner| inner.is::<rustls::Error>()) {
         return Failure::not_permitted(format!("TLS authentication with {url} failed: {cause}"))
-            .with_next_step("check that the keys are this cluster's, that the server's certificate has not expired, and that your clock is correct");
+            .with_next_step(
+                "check that the keys are this cluster's, that the server's certificate has not \
+                 expired, and that your clock is correct",
+            );
     }
     Failure::unreachable(format!("the connection to {url} failed: {cause}"))
 }

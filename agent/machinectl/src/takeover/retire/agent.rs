@@ -81,7 +81,8 @@ impl RetiringAgent {
                 Ok(None) => return Ok(()),
                 Err(status) if status.code() == Code::Aborted => {
                     return Err(Failure::failed(status.message()).with_next_step(
-                        "the Node stays cordoned; resolve the cause and repeat the command, or if its kubelet is broken, power the machine off and pass --powered-off",
+                        "the Node stays cordoned; resolve the cause and repeat the command, or if \
+                         its kubelet is broken, power the machine off and pass --powered-off",
                     ));
                 }
                 Err(status) => return Err(self.link.grpc_status_to_failure(OPERATION, &status)),

@@ -64,14 +64,16 @@ impl RetireGoal<'_> {
     pub(crate) fn has_work(&self, inventory: &Inventory) -> Result<bool, Failure> {
         if inventory.is_name_reused(self.machine) {
             return Err(self.refusal("the Node with this name runs machined, so the old machine has already been replaced")
-                .with_next_step("to remove a machined machine, set its state to removed in the cluster file"));
+                .with_next_step("to remove a machined machine, set its state to removed in the \
+                    cluster file"));
         }
         if inventory.is_retired(self.machine) {
             return Ok(false);
         }
         if inventory.old_node(self.machine).is_none() {
             return Err(self.refusal("it has an etcd member but no Node, so the member may belong to a new machine that is joining")
-                .with_next_step(command!("if the member is the old machine's, restart its kubelet to register the Node; if the machine is dead, run: machinectl etcd remove-member {}", self.machine.name)));
+                .with_next_step(command!("if the member is the old machine's, restart its kubelet to register the \
+                     Node; if the machine is dead, run: machinectl etcd remove-member {}", self.machine.name)));
         }
         if !inventory.new_nodes().any(|node| node.control_plane) {
             return Err(self
@@ -146,12 +148,17 @@ impl RetireGoal<'_> {
         let mut problems = Vec::new();
         if !local_volumes.is_empty() && !self.confirmed.abandon_local_volumes {
             problems.push(format!(
-                "only this machine has the data of these PersistentVolumes: {}; move the data and delete the volumes, or pass --abandon-local-volumes",
+                "only this machine has the data of these PersistentVolumes: {}; move the data and \
+                 delete the volumes, or pass --abandon-local-volumes",
                 local_volumes.join(", ")
             ));
         }
         if off && !drained && !self.confirmed.powered_off {
-            problems.push("the machine does not respond and was not drained, so its pods may still run behind a network failure; make sure that it is off, and pass --powered-off".to_owned());
+            problems.push(
+                "the machine does not respond and was not drained, so its pods may still run \
+                 behind a network failure; make sure that it is off, and pass --powered-off"
+                    .to_owned(),
+            );
         }
         let is_this_machine = |endpoint: &Endpoint| {
             endpoint.ip() == Some(self.machine.address) || endpoint.host() == self.machine.name
@@ -159,7 +166,12 @@ impl RetireGoal<'_> {
         if let Some(endpoints) = self.external_etcd
             && (probe.etcd_listens || (!off && endpoints.iter().any(is_this_machine)))
         {
-            problems.push("a member of the external etcd runs on this machine; move the member to another host with etcdctl, and update cluster.etcd.external.endpoints and the old API servers".to_owned());
+            problems.push(
+                "a member of the external etcd runs on this machine; move the member to another \
+                 host with etcdctl, and update cluster.etcd.external.endpoints and the old API \
+                 servers"
+                    .to_owned(),
+            );
         }
         problems
     }
@@ -173,13 +185,22 @@ impl RetireGoal<'_> {
         let mut problems = Vec::new();
         if probe.api_server_listens {
             if !self.confirmed.removed_from_load_balancer {
-                problems.push("clients may still use its API server; add the new control planes to your load balancer or DNS record, remove this machine, and pass --removed-from-load-balancer".to_owned());
+                problems.push(
+                    "clients may still use its API server; add the new control planes to your \
+                     load balancer or DNS record, remove this machine, and pass \
+                     --removed-from-load-balancer"
+                        .to_owned(),
+                );
             }
             let unverified = inventory
                 .new_nodes()
                 .filter(|node| node.control_plane && !node.verified);
             problems.extend(unverified.map(|node| {
-                format!("the API server of {} has not been tested against the old API servers; run machinectl apply", node.name)
+                format!(
+                    "the API server of {} has not been tested against the old API servers; run \
+                     machinectl apply",
+                    node.name
+                )
             }));
         }
         let is_last = !self.takeover.control_planes().any(|other| {
@@ -187,7 +208,12 @@ impl RetireGoal<'_> {
                 && inventory.old_node(other).is_some_and(|node| node.ready)
         });
         if is_last && self.has_virtual_ip && !self.takeover.virtual_ip_released {
-            problems.push("no other old control plane is Ready to hold the virtual IP; stop announcing the address on all old machines, set cluster.takeover.virtualIPReleased to true, and run machinectl apply".to_owned());
+            problems.push(
+                "no other old control plane is Ready to hold the virtual IP; stop announcing the \
+                 address on all old machines, set cluster.takeover.virtualIPReleased to true, and \
+                 run machinectl apply"
+                    .to_owned(),
+            );
         }
         let workers: Vec<_> = self
             .takeover
@@ -198,7 +224,8 @@ impl RetireGoal<'_> {
             .collect();
         if is_last && !off && self.takeover.from == TakeoverSource::Talos && !workers.is_empty() {
             problems.push(format!(
-                "Talos workers renew their API certificates through this last Talos control plane; retire them first: {}",
+                "Talos workers renew their API certificates through this last Talos control \
+                 plane; retire them first: {}",
                 workers.join(", ")
             ));
         }
@@ -209,9 +236,17 @@ impl RetireGoal<'_> {
     pub(crate) fn api_server_instruction(&self, needed_for_quorum: bool) -> String {
         let OldMachine { name, address, .. } = self.machine;
         let how = match (self.takeover.from, needed_for_quorum) {
-            (TakeoverSource::Kubeadm, _) => "leave the machine on, and run there: sudo mv /etc/kubernetes/manifests/kube-apiserver.yaml /etc/kubernetes/".to_owned(),
-            (TakeoverSource::Talos, false) => format!("run: talosctl -n {address} shutdown --force"),
-            (TakeoverSource::Talos, true) => format!("etcd's quorum needs this machine until its member has left, so run: talosctl -n {address} etcd leave && talosctl -n {address} shutdown --force"),
+            (TakeoverSource::Kubeadm, _) => "leave the machine on, and run there: sudo mv \
+                                             /etc/kubernetes/manifests/kube-apiserver.yaml \
+                                             /etc/kubernetes/"
+                .to_owned(),
+            (TakeoverSource::Talos, false) => {
+                format!("run: talosctl -n {address} shutdown --force")
+            }
+            (TakeoverSource::Talos, true) => format!(
+                "etcd's quorum needs this machine until its member has left, so run: talosctl -n \
+                 {address} etcd leave && talosctl -n {address} shutdown --force"
+            ),
         };
         format!("stop the API server on {name}; {how}")
     }

@@ -31,10 +31,17 @@ async fn list_nodes(file: &ClusterFile) -> Option<Vec<Value>> {
 }
 
 fn blocker_for(nodes: &[Value]) -> Option<Blocker> {
-    nodes.iter().any(|node| !is_machined_node(node)).then(|| Blocker {
-        kind: BlockerKind::TakeoverBootstrap,
-        machine: None,
-        message: "a cluster with these keys already runs at cluster.controlPlaneEndpoint, but the file has no cluster.takeover".to_owned(),
-        next: "to join that cluster, restore cluster.takeover; for a separate cluster, use new secrets and another endpoint".to_owned(),
-    })
+    nodes
+        .iter()
+        .any(|node| !is_machined_node(node))
+        .then(|| Blocker {
+            kind: BlockerKind::TakeoverBootstrap,
+            machine: None,
+            message: "a cluster with these keys already runs at cluster.controlPlaneEndpoint, but \
+                      the file has no cluster.takeover"
+                .to_owned(),
+            next: "to join that cluster, restore cluster.takeover; for a separate cluster, use \
+                   new secrets and another endpoint"
+                .to_owned(),
+        })
 }

@@ -33,7 +33,8 @@ pub(super) fn check_release_key_removal(
             return Err(convert::config_field_conflict_status(
                 "machine.releaseKeys",
                 format!("cannot remove the key that signed the active extension {name}"),
-                "first roll out a new version of the extension that is signed with another key, or also remove the extension from machine.extensions",
+                "first roll out a new version of the extension that is signed with another key, \
+                 or also remove the extension from machine.extensions",
             ));
         }
     }

@@ -12,7 +12,8 @@ use crate::api::tls::ServerCredentials;
 pub enum EnrolmentBundleError {
     /// The bundle does not contain exactly two certificates and one key.
     #[error(
-        "the enrolment bundle has {certificates} certificates and {keys} keys; it needs the machine's certificate, the machine CA certificate and one key"
+        "the enrolment bundle has {certificates} certificates and {keys} keys; it needs the \
+         machine's certificate, the machine CA certificate and one key"
     )]
     WrongPemCount {
         /// The number of certificates in the bundle.

@@ -163,7 +163,8 @@ pub(in crate::api) async fn defragment(
             let member = "etcd".to_owned();
             let report = control.compact().await.map(|revision| {
                 let message = format!(
-                    "compacted the history before revision {revision} because the etcd database is full"
+                    "compacted the history before revision {revision} because the etcd database \
+                     is full"
                 );
                 v1::EtcdDefragmentResponse { member, message }
             });

@@ -34,10 +34,13 @@ const SNAPSHOT_DIGEST_SIZE: u64 = 32;
 /// How long a client may be idle during a snapshot upload.
 pub(in crate::api) const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const ROTATED_SNAPSHOT_WARNING: &str = "the snapshot is from before a CA rotation. The machines keep the new CAs, but the tokens in the snapshot's token Secrets are signed with a retired key, and must be recreated";
+const ROTATED_SNAPSHOT_WARNING: &str = "the snapshot is from before a CA rotation. The machines keep the new CAs, but the tokens in \
+     the snapshot's token Secrets are signed with a retired key, and must be recreated";
 
 /// The warning for a snapshot whose API servers used a different CA.
-const FOREIGN_SNAPSHOT_WARNING: &str = "the snapshot is from another cluster: it contains that cluster's nodes, tokens and Secrets, and no client of this cluster would be trusted";
+const FOREIGN_SNAPSHOT_WARNING: &str = "the snapshot is from another cluster: it contains that \
+                                        cluster's nodes, tokens and Secrets, and no client of \
+                                        this cluster would be trusted";
 
 /// The file extension of an incomplete upload. It follows a number that is unique to each call.
 const PARTIAL_EXTENSION: &str = "part";
@@ -61,7 +64,8 @@ pub(in crate::api) async fn check_leave_or_discard_data(
         if !request.force {
             let members = control.list_members_via_peer().await.map_err(|why| {
                 Status::failed_precondition(format!(
-                    "refusing to discard this machine's etcd data: cannot confirm that another etcd member with quorum has this data or newer data: {why}"
+                    "refusing to discard this machine's etcd data: cannot confirm that another \
+                     etcd member with quorum has this data or newer data: {why}"
                 ))
             })?;
             match own(&members) {
@@ -250,7 +254,8 @@ fn parse_recovery_source(options: &v1::EtcdRecoverWish) -> Result<RecoverySource
             Ok(RecoverySource::Snapshot { sha256 })
         }
         _ => Err(Status::invalid_argument(format!(
-            "a file of {} bytes is not an etcd snapshot, which consists of {SNAPSHOT_PAGE_SIZE}-byte pages and a {SNAPSHOT_DIGEST_SIZE}-byte digest",
+            "a file of {} bytes is not an etcd snapshot, which consists of \
+             {SNAPSHOT_PAGE_SIZE}-byte pages and a {SNAPSHOT_DIGEST_SIZE}-byte digest",
             options.bytes
         ))),
     }
@@ -321,7 +326,8 @@ async fn write_and_verify(
     {
         let Some(Part::Blob(blob)) = part?.part else {
             return Err(Status::invalid_argument(
-                "invalid etcd recovery request: only the first message may contain the recovery options; later messages must contain snapshot data",
+                "invalid etcd recovery request: only the first message may contain the recovery \
+                 options; later messages must contain snapshot data",
             ));
         };
         // Split the chunk where the database ends and its digest starts.

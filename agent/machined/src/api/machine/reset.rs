@@ -55,7 +55,11 @@ impl MachineHandler {
         match &request.confirmed {
             Some(confirmed) => preview.refuse_unconfirmed_disks(&confirmed.ids),
             None if request.dry_run || ids.is_empty() => {}
-            None => preview.warnings.push("the reset request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
+            None => preview.warnings.push(
+                "the reset request has no confirmed list of disks, so the disks that are attached \
+                 now will be wiped"
+                    .to_owned(),
+            ),
         }
         let options = power::DrainOptions {
             drain_seconds: request.drain_seconds,
@@ -75,9 +79,11 @@ impl MachineHandler {
         };
         // The version that the machine might roll back to may not support wiping.
         if control.installed_versions().version_on_trial().is_some() {
-            response
-                .refused
-                .push("this OS version has not passed its post-upgrade health checks yet: retry the reset in a few minutes".to_owned());
+            response.refused.push(
+                "this OS version has not passed its post-upgrade health checks yet: retry the \
+                 reset in a few minutes"
+                    .to_owned(),
+            );
         }
         if self.staging_lock.try_lock().is_err() {
             response.refused.push(
@@ -100,7 +106,10 @@ impl MachineHandler {
         }
         if config.has_etcd_member() {
             match (leaves, request.force) {
-                (true, true) => response.kept.push(format!("this machine's entry in the etcd member list; if the cluster stays in use, remove it with machinectl etcd remove-member {name}")),
+                (true, true) => response.kept.push(format!(
+                    "this machine's entry in the etcd member list; if the cluster stays in use, \
+                     remove it with machinectl etcd remove-member {name}"
+                )),
                 (true, false) => response.lost.push(format!("etcd member {name}")),
                 (false, _) => {}
             }
@@ -137,13 +146,19 @@ impl MachineHandler {
         let members = match members {
             Ok(members) => members,
             Err(_)
-                if !leaves || (survey.own_id.is_none() && survey.data == Probe::Absent && !is_bootstrapping) =>
+                if !leaves
+                    || (survey.own_id.is_none()
+                        && survey.data == Probe::Absent
+                        && !is_bootstrapping) =>
             {
                 return Ok(Vec::new());
             }
             // A member that was already removed can learn that only from the other members.
             Err(why) => control.list_members_via_peer().await.map_err(|_| {
-                anyhow!("cannot leave etcd: {why}; if the cluster no longer exists, use --force to skip this step")
+                anyhow!(
+                    "cannot leave etcd: {why}; if the cluster no longer exists, use --force to \
+                     skip this step"
+                )
             })?,
         };
         let is =
@@ -154,7 +169,11 @@ impl MachineHandler {
         let quorum = if !leaves {
             machine_plan::etcd::membership::reason_not_to_stop_member(&members, own.id)
         } else if members.len() == 1 {
-            Some("this is the last etcd member, so the reset destroys the cluster: save its data with machinectl etcd snapshot, and reset it with --force".to_owned())
+            Some(
+                "this is the last etcd member, so the reset destroys the cluster: save its data \
+                 with machinectl etcd snapshot, and reset it with --force"
+                    .to_owned(),
+            )
         } else {
             reason_not_to_remove_member(&members, own.id)
         };

@@ -56,7 +56,8 @@ impl MachineHandler {
             && trusts_only_retired_cas(trusted.to_str().unwrap_or_default(), secrets)
         {
             let status = Status::failed_precondition(format!(
-                "{name} cannot join, because a rotation has retired the kubernetesCA in its config: reset the worker, and configure it with the cluster's current secrets"
+                "{name} cannot join, because a rotation has retired the kubernetesCA in its \
+                 config: reset the worker, and configure it with the cluster's current secrets"
             ));
             self.parts
                 .audit

@@ -190,7 +190,8 @@ impl MachineHandler {
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
         let permit = Arc::clone(slots).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(format!(
-                "the machine API's limit of {MAX_STREAMS} open streams (such as logs or events) is reached: close a stream and retry"
+                "the machine API's limit of {MAX_STREAMS} open streams (such as logs or events) \
+                 is reached: close a stream and retry"
             ))
         })?;
         let items = until_stopped(&self.stop, items, on_shutdown).map(move |item| {

@@ -197,7 +197,8 @@ impl MachineHandler {
         let open = self.parts.operations.current_operation();
         problems.extend(open.map(|open| {
             format!(
-                "operation {} is in progress: wait for it to finish, or cancel it with machinectl cancel",
+                "operation {} is in progress: wait for it to finish, or cancel it with machinectl \
+                 cancel",
                 open.id
             )
         }));
@@ -285,7 +286,8 @@ impl MachineHandler {
             // machine returns to the current version automatically.
             Err(error) => {
                 let message = format!(
-                    "could not check the config against the OS version in the inactive slot, which does not block booting that version: {error}"
+                    "could not check the config against the OS version in the inactive slot, \
+                     which does not block booting that version: {error}"
                 );
                 self.parts
                     .board

@@ -50,7 +50,8 @@ pub(super) async fn receive_order(
     match next.and_then(|next| next.part) {
         Some(Part::Order(order)) => Ok(order),
         _ => Err(Status::invalid_argument(
-            "the first message of the StartRollout stream must contain the rollout request, and one more must follow for each further architecture",
+            "the first message of the StartRollout stream must contain the rollout request, and \
+             one more must follow for each further architecture",
         )),
     }
 }

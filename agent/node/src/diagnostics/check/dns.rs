@@ -28,7 +28,8 @@ pub(super) async fn check_dns_servers(config: &MachineConfig) -> Vec<HostCheck> 
     if servers.is_empty() {
         return vec![Subject::new("dns", "").warning(
             "neither the config nor DHCP provides a DNS server",
-            "if the machine or its pods must resolve outside names, set machine.network.nameservers",
+            "if the machine or its pods must resolve outside names, set \
+             machine.network.nameservers",
         )];
     }
     let checks = servers.into_iter().map(|server| async move {
@@ -58,11 +59,13 @@ fn evaluate(subject: Subject, root: Result<u8, ProbeError>, responds_locally: bo
         Ok(NO_ERROR | NO_SUCH_NAME) => subject.ok("the DNS server responds"),
         Ok(REFUSED) => subject.warning(
             "the DNS server refuses queries for outside names",
-            "unless the network is air-gapped, allow recursive queries from this machine on the DNS server",
+            "unless the network is air-gapped, allow recursive queries from this machine on the \
+             DNS server",
         ),
         Err(error) if !responds_locally => error.fail(
             subject,
-            "repair the DNS server or the way to its UDP port 53, or set a working server in machine.network.nameservers",
+            "repair the DNS server or the way to its UDP port 53, or set a working server in \
+             machine.network.nameservers",
         ),
         _ => subject.warning(
             "the DNS server responds, but cannot resolve outside names",

@@ -144,7 +144,8 @@ fn check_routes(configured: &[Interface], routes: &[HostRoute]) -> Vec<HostCheck
     if checks.is_empty() && !routes.iter().any(is_default_route) {
         checks.push(Subject::new("gateway", "").warning(
             "the machine has no default route",
-            "if the machine must reach other networks, add a route in machine.network.interfaces or through DHCP",
+            "if the machine must reach other networks, add a route in machine.network.interfaces \
+             or through DHCP",
         ));
     }
     checks
@@ -182,13 +183,19 @@ async fn check_gateways(
             .await?;
     let checks = gateways.iter().map(|(ip, link)| {
         let (subject, link) = (Subject::new("gateway", ip), &links[link].name);
-        let protocol = if ip.is_ipv4() { "ARP" } else { "neighbor discovery" };
+        let protocol = if ip.is_ipv4() {
+            "ARP"
+        } else {
+            "neighbor discovery"
+        };
         if responding.contains(ip) {
             subject.ok(format!("responds to {protocol} on {link}"))
         } else {
             subject.failed(
                 format!("the gateway does not respond to {protocol} on {link}"),
-                "check the gateway's address in machine.network.interfaces or from DHCP, the VLAN of the switch port, and the router; if the NIC hangs under load, turn off its offloads in machine.network.ethernet",
+                "check the gateway's address in machine.network.interfaces or from DHCP, the VLAN \
+                 of the switch port, and the router; if the NIC hangs under load, turn off its \
+                 offloads in machine.network.ethernet",
             )
         }
     });

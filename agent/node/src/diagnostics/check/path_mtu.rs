@@ -114,8 +114,14 @@ async fn measure_path(node: SocketAddr) -> Result<HostCheck, ProbeError> {
             largest = size;
         }
         return Ok(subject.failed(
-            format!("packets of {negotiated} bytes to this node are lost, but packets of {largest} bytes arrive"),
-            &format!("raise the MTU of the switches and tunnels between the nodes, or set mtu: {largest} in machine.network.interfaces on all nodes"),
+            format!(
+                "packets of {negotiated} bytes to this node are lost, but packets of {largest} \
+                 bytes arrive"
+            ),
+            &format!(
+                "raise the MTU of the switches and tunnels between the nodes, or set mtu: \
+                 {largest} in machine.network.interfaces on all nodes"
+            ),
         ));
     }
     // A router reports a smaller MTU to the sender, but a switch or a NIC only drops the packet.
@@ -123,8 +129,13 @@ async fn measure_path(node: SocketAddr) -> Result<HostCheck, ProbeError> {
         interfaces::host_interface_addresses().any(|(_, network)| network.contains(&node.ip()));
     Ok(if is_on_link && negotiated < own_mtu {
         subject.warning(
-            format!("this machine's MTU is {own_mtu}, but the node accepts TCP packets of only {negotiated} bytes: unless the network clamps the MSS, the MTUs differ and large tunnel packets are lost"),
-            "set the same mtu in machine.network.interfaces on all nodes; machinectl host network shows each link's MTU",
+            format!(
+                "this machine's MTU is {own_mtu}, but the node accepts TCP packets of only \
+                 {negotiated} bytes: unless the network clamps the MSS, the MTUs differ and large \
+                 tunnel packets are lost"
+            ),
+            "set the same mtu in machine.network.interfaces on all nodes; machinectl host network \
+             shows each link's MTU",
         )
     } else {
         subject.ok(format!("packets of {negotiated} bytes arrive"))

@@ -112,7 +112,8 @@ pub(super) async fn check_cluster(
             }
         }
         let endpoint = config.control_plane_endpoint();
-        let next_step = "see machinectl logs kube-apiserver on the control planes; if the API servers run, check the load balancer and cluster.controlPlaneEndpoint";
+        let next_step = "see machinectl logs kube-apiserver on the control planes; if the API \
+                         servers run, check the load balancer and cluster.controlPlaneEndpoint";
         checks.push(check_port(
             "endpoint",
             endpoint.host().to_owned(),
@@ -139,8 +140,16 @@ async fn check_port(
     match probe_any_address(&host, port, connect).await {
         Ok(_) => subject.ok("accepts TCP connections"),
         // No machine holds a virtual IP while all API servers are down.
-        Err(error) if matches!(error, ProbeError::Refused) || kind == "endpoint" => error.fail(subject, if_refused),
-        Err(error) => error.fail(subject, &format!("check that the host is up at this address, and that no firewall drops TCP port {port}")),
+        Err(error) if matches!(error, ProbeError::Refused) || kind == "endpoint" => {
+            error.fail(subject, if_refused)
+        }
+        Err(error) => error.fail(
+            subject,
+            &format!(
+                "check that the host is up at this address, and that no firewall drops TCP port \
+                 {port}"
+            ),
+        ),
     }
 }
 

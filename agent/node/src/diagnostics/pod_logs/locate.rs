@@ -152,7 +152,9 @@ impl PodLogSource {
         let pod = &self.pod;
         match &self.allowed_uids {
             Some(_) => format!(
-                "static pod {pod} has no log, because the pod has not started: see machinectl status and machinectl logs kubelet; an admin can look for older logs with --pod {pod}"
+                "static pod {pod} has no log, because the pod has not started: see machinectl \
+                 status and machinectl logs kubelet; an admin can look for older logs with --pod \
+                 {pod}"
             ),
             None => {
                 let name = pod.rsplit('/').next().unwrap_or(pod);
@@ -181,7 +183,8 @@ impl PodLogSource {
 
 fn not_a_static_pod(name: &str) -> DiagnosticError {
     DiagnosticError::NotFound(format!(
-        "{name} is not a static pod on this machine; for a systemd unit omit --previous, because a unit's log covers all its starts, and for another pod use --pod NAMESPACE/NAME"
+        "{name} is not a static pod on this machine; for a systemd unit omit --previous, because \
+         a unit's log covers all its starts, and for another pod use --pod NAMESPACE/NAME"
     ))
 }
 

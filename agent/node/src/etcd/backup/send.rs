@@ -24,7 +24,8 @@ const UPLOADER_BINARY: &str = "machined-offsite";
 /// upload and exits.
 const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(300);
 
-const UPLOAD_FAILED_HINT: &str = "check cluster.etcd.backup.s3 in the config and backupStore in the ClusterSecrets; the upload is retried automatically";
+const UPLOAD_FAILED_HINT: &str = "check cluster.etcd.backup.s3 in the config and backupStore in \
+                                  the ClusterSecrets; the upload is retried automatically";
 
 const PRUNE_FAILED_HINT: &str = "allow the S3 access key to list and delete objects; or set cluster.etcd.backup.s3.keep to 0 and \
  add a lifecycle rule to the bucket that removes old backups";
@@ -34,7 +35,8 @@ fn upload_error_hint(why: &str) -> &'static str {
     let has_code = |code: &str| why.contains(code);
     match () {
         () if has_code("RequestTimeTooSkewed") => {
-            "S3 rejected the request because of clock skew: set this machine's clock, or configure machine.network.timeServers; the upload is retried automatically"
+            "S3 rejected the request because of clock skew: set this machine's clock, or configure \
+             machine.network.timeServers; the upload is retried automatically"
         }
         () if has_code("AuthorizationHeaderMalformed") || has_code("PermanentRedirect") => {
             "set cluster.etcd.backup.s3.region to the bucket's region"

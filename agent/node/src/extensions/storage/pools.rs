@@ -30,7 +30,8 @@ const REQUEST_DRAIN_TIME: Duration = Duration::from_secs(2);
 
 const IMPORT_HINT: &str =
     "attach the pool's disks; to give the pool up, move it to machine.storage.zfs.ignoredPools";
-const MOUNT_HINT: &str = "load the dataset's key, set its canmount to noauto, or correct mountPaths; then run machinectl service restart machined-storage";
+const MOUNT_HINT: &str = "load the dataset's key, set its canmount to noauto, or correct \
+                          mountPaths; then run machinectl service restart machined-storage";
 const SUSPENDED_HINT: &str =
     "attach the pool's disks; then run zpool clear from a privileged pod, or reboot the machine";
 
@@ -302,7 +303,8 @@ fn load_record(path: &Path) -> (ZfsRecord, Option<StorageProblem>) {
         StorageProblem::warning(
             "ZFS pools",
             "the record of this machine's pools was damaged, so an absent pool may go unnoticed",
-            "list the pools in machine.storage.zfs.pools; then run machinectl service restart machined-storage",
+            "list the pools in machine.storage.zfs.pools; then run machinectl service restart \
+             machined-storage",
         )
     });
     (record.unwrap_or_default(), problem)

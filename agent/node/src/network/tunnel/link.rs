@@ -93,7 +93,8 @@ impl TunnelLink {
                 bail!("an interface of another type has this name; rename or delete that interface")
             }
             Err(error) if is_errno(&error, Errno::EOPNOTSUPP) => bail!(
-                "the kernel cannot load the wireguard module; check that no kernel argument, sysctl or module setting in the config blocks the module"
+                "the kernel cannot load the wireguard module; check that no kernel argument, \
+                 sysctl or module setting in the config blocks the module"
             ),
             result => result
                 .map_err(NetlinkError::from)

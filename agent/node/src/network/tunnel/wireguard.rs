@@ -111,7 +111,8 @@ impl WireGuardSocket {
     pub(super) fn set_key_and_port(&mut self, key: &TunnelPrivateKey) -> anyhow::Result<()> {
         match self.set(WireguardAttribute::ListenPort(TUNNEL_PORT)) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => bail!(
-                "UDP port {TUNNEL_PORT} is in use; find the pod or WireGuard interface that uses the port with machinectl host network, and move it to another port"
+                "UDP port {TUNNEL_PORT} is in use; find the pod or WireGuard interface that uses \
+                 the port with machinectl host network, and move it to another port"
             ),
             result => result.with_context(|| format!("cannot listen on UDP port {TUNNEL_PORT}"))?,
         }

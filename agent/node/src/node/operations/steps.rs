@@ -232,7 +232,8 @@ impl Node {
         (self.operations.record_event)(verb, operation_ended_message(verb, outcome, reason));
         reverted.map_err(|why| {
             NodeError::Operation(format!(
-                "cannot revert the boot preparation, so the next boot may still carry out the {verb}: {why}"
+                "cannot revert the boot preparation, so the next boot may still carry out the \
+                 {verb}: {why}"
             ))
         })
     }

@@ -34,12 +34,14 @@ pub fn convert_sector_size(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>>
     if size == IMAGE_SECTOR_SIZE {
         return Ok(small.to_vec());
     }
-    let (boot, rest) = small
-        .split_at_checked(IMAGE_SECTOR_SIZE)
-        .context("cannot convert the EFI system partition to the disk's sector size: the FAT boot sector is truncated")?;
-    let info = rest
-        .get(..IMAGE_SECTOR_SIZE)
-        .context("cannot convert the EFI system partition to the disk's sector size: the FAT FSInfo sector is truncated")?;
+    let (boot, rest) = small.split_at_checked(IMAGE_SECTOR_SIZE).context(
+        "cannot convert the EFI system partition to the disk's sector size: the FAT boot sector \
+         is truncated",
+    )?;
+    let info = rest.get(..IMAGE_SECTOR_SIZE).context(
+        "cannot convert the EFI system partition to the disk's sector size: the FAT FSInfo sector \
+         is truncated",
+    )?;
     let mut boot = boot.to_vec();
     let factor = u32::try_from(size / IMAGE_SECTOR_SIZE)?;
     for (at, length) in [
@@ -61,8 +63,10 @@ pub fn convert_sector_size(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>>
     for first in [0, BACKUP_SECTOR] {
         for (sector, content) in [(first, &boot[..]), (first + FS_INFO_SECTOR, info)] {
             let target = large.get_mut(sector * size..sector * size + IMAGE_SECTOR_SIZE);
-            let target =
-                target.context("cannot convert the EFI system partition: the FAT reserved area is too small for the disk's sector size")?;
+            let target = target.context(
+                "cannot convert the EFI system partition: the FAT reserved area is too small for \
+                 the disk's sector size",
+            )?;
             target.copy_from_slice(content);
         }
     }

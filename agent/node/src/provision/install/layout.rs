@@ -45,7 +45,10 @@ impl PartitionSpec {
                 .strip_suffix("MiB")
                 .and_then(|number| number.parse::<u64>().ok());
             let number = number.with_context(|| {
-                format!("the installer image's partition table has no partition {name}, or that partition has no valid {key} field in MiB")
+                format!(
+                    "the installer image's partition table has no partition {name}, or that \
+                     partition has no valid {key} field in MiB"
+                )
             })?;
             ensure!(
                 number < 1 << 20,

@@ -69,7 +69,8 @@ impl Reinstall {
             let partition = of_kind.pop().filter(|partition| partition.size >= new.size);
             let partition = partition.with_context(|| {
                 format!(
-                    "the disk has no partition of the right type and size to reinstall {} into: do a fresh install of the machine",
+                    "the disk has no partition of the right type and size to reinstall {} into: \
+                     do a fresh install of the machine",
                     new.name
                 )
             })?;
@@ -263,7 +264,11 @@ impl ExistingInstallation {
                 let opened = EncryptedVolume::System(SystemVolume::State)
                     .open_unattended(&device, None)
                     .await;
-                device = opened.context("a reinstall of an encrypted machine needs its TPM, and a Tang server if it has any; start the server, enrol the TPM from a rescue system (only on a machine without Tang), or do a fresh install")?;
+                device = opened.context(
+                    "a reinstall of an encrypted machine needs its TPM, and a Tang server if it \
+                     has any; start the server, enrol the TPM from a rescue system (only on a \
+                     machine without Tang), or do a fresh install",
+                )?;
             }
             run_blocking(move || state::with_read_only_state(&device, reader)).await
         };
@@ -278,7 +283,10 @@ impl ExistingInstallation {
             .read_state(|var| Ok(release::read_recorded_os_versions(var)))
             .await;
         read.inspect_err(|error| {
-            tracing::warn!("cannot read the result of the last OS upgrade from the installed disk's state partition: {error:#}")
+            tracing::warn!(
+                "cannot read the result of the last OS upgrade from the installed disk's state \
+                 partition: {error:#}"
+            )
         })
         .unwrap_or_default()
     }

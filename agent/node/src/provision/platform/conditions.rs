@@ -25,7 +25,8 @@ pub fn platform_conditions(
         && has_peers
     {
         let message = format!(
-            "the pod network has no tunnel, and {name} drops packets with pod addresses by default, so pods cannot reach pods on other nodes"
+            "the pod network has no tunnel, and {name} drops packets with pod addresses by \
+             default, so pods cannot reach pods on other nodes"
         );
         conditions.push(Condition::new(
             ConditionKind::PodNetworkUnroutable,

@@ -34,8 +34,10 @@ impl SkippedDisks {
             return Ok(());
         }
         state::with_mounted_state(partition, MountFlags::empty(), |var| {
-            durable::make_directories(&var.join("lib"))
-                .context("cannot create /var/lib on the state partition for the list of disks that the reset did not wipe")?;
+            durable::make_directories(&var.join("lib")).context(
+                "cannot create /var/lib on the state partition for the list of disks that the \
+                 reset did not wipe",
+            )?;
             let path = var.join("lib").join(FILE);
             durable::write_atomically(&path, self.0.join("; ").as_bytes(), 0o600)
                 .context("cannot write the list of disks that the reset did not wipe")

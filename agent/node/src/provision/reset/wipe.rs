@@ -94,12 +94,13 @@ pub(crate) async fn run_pending_wipe(
             "system disk {disk} was not wiped, because it is missing"
         ));
     }
-    let wipe = read_wipe_request()
-        .await
-        .unwrap_or_else(|error| {
-            not_wiped.add_skipped_disk(format!("everything except the state partition was skipped, because the wipe request cannot be read: {error:#}"));
-            ExtraWipeTargets::default()
-        });
+    let wipe = read_wipe_request().await.unwrap_or_else(|error| {
+        not_wiped.add_skipped_disk(format!(
+            "everything except the state partition was skipped, because the wipe request cannot \
+             be read: {error:#}"
+        ));
+        ExtraWipeTargets::default()
+    });
     remove_other_versions().await;
     firmware::clear_boot_overrides();
     firmware::delete_variable(firmware::BOOT_REDIRECTED_TO_DISK_VARIABLE);

@@ -43,7 +43,8 @@ pub fn parse_config_url(cmdline: &str) -> anyhow::Result<Option<ConfigUrl<'_>>> 
         return Ok(None);
     };
     let digest = word("machined.config.sha256").context(
-        "machined.config= is set on the kernel command line without machined.config.sha256=, so the config cannot be verified",
+        "machined.config= is set on the kernel command line without machined.config.sha256=, so \
+         the config cannot be verified",
     )?;
     let pin = word("machined.config.pin");
     Ok(Some(ConfigUrl { url, digest, pin }))

@@ -122,16 +122,23 @@ impl LockedVolume {
             if line.is_some() {
                 next_prompt = Instant::now();
             }
-            match line.filter(|line| !line.expose().is_empty()).map(|line| RecoveryKey::parse(line.expose())) {
+            match line
+                .filter(|line| !line.expose().is_empty())
+                .map(|line| RecoveryKey::parse(line.expose()))
+            {
                 Some(Some(key)) if self.open_with_key(&key, prompt).await => {
                     *typed = Some(key);
                     return Ok(UnlockedBy::RecoveryKey);
                 }
                 Some(Some(key)) => prompt.show(&format!(
-                    "machined: the key that was typed has the ID {}, and does not unlock the volume",
+                    "machined: the key that was typed has the ID {}, and does not unlock the \
+                     volume",
                     key.id()
                 )),
-                Some(None) => prompt.show("machined: the text that was typed is not a recovery key, which has six groups of six letters"),
+                Some(None) => prompt.show(
+                    "machined: the text that was typed is not a recovery key, which has six \
+                     groups of six letters",
+                ),
                 None => {}
             }
             if Instant::now() >= next_prompt {
@@ -164,7 +171,8 @@ fn prompt_text(volume: &str, reason: &str, labels: &[RecoveryKeyLabel]) -> Strin
         // The header is not authenticated, so its text must not control the terminal.
         let (hostname, key_id) = (hostname.escape_debug(), key_id.escape_debug());
         text.push_str(&format!(
-            "machined: to get the key with ID {key_id}, run: machinectl recovery-key {hostname} --secrets secrets.yaml\n"
+            "machined: to get the key with ID {key_id}, run: machinectl recovery-key {hostname} \
+             --secrets secrets.yaml\n"
         ));
     }
     text + "machined: type the recovery key and press Enter; the key is not shown"

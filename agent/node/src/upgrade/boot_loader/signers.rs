@@ -52,7 +52,8 @@ pub fn check_secure_boot_signer(image: &Path, running: &Path) -> anyhow::Result<
         .collect();
     ensure!(
         is_signer_acceptable(&names, &new, &running),
-        "Secure Boot on this machine trusts only {}, and none of them signed the release's kernel image: build the release with a trusted key",
+        "Secure Boot on this machine trusts only {}, and none of them signed the release's kernel \
+         image: build the release with a trusted key",
         names
             .iter()
             .map(|(name, _)| name.as_str())

@@ -58,7 +58,11 @@ impl ConfigCheckResult {
     fn into_problems(self, has_rotated_keys: bool) -> Vec<String> {
         let mut problems = self.refused;
         if has_rotated_keys && !self.supports_key_rotation {
-            problems.push("this machine's CAs have been rotated, and that version would trust the retired CAs again: use a release that supports CA rotation".to_owned());
+            problems.push(
+                "this machine's CAs have been rotated, and that version would trust the retired \
+                 CAs again: use a release that supports CA rotation"
+                    .to_owned(),
+            );
         }
         problems
     }
@@ -93,7 +97,10 @@ pub async fn check_config_with_staged_release(
 pub(super) async fn check_config_with_inactive_slot() -> anyhow::Result<()> {
     let name = format!(
         "{USR_PARTITION_PREFIX}{}",
-        inactive_version(image::os_version()).context("the inactive slot is empty, so there is no other OS version to check the config against")?
+        inactive_version(image::os_version()).context(
+            "the inactive slot is empty, so there is no other OS version to check the config \
+             against"
+        )?
     );
     let partitions = table::read_partitions(&system_disks::primary()?.disk).await?;
     let usr = partitions.iter().find(|partition| partition.name == name);

@@ -119,7 +119,10 @@ pub async fn stage_release(dir: &Path) -> anyhow::Result<()> {
         &serde_json::to_vec(&manifest)?,
         0o600,
     )
-    .context("the release was written to the inactive slot, but the manifest file that marks it as staged cannot be saved")?;
+    .context(
+        "the release was written to the inactive slot, but the manifest file that marks it as \
+         staged cannot be saved",
+    )?;
     remove_if_exists(&dir.join(RECEIVED_MANIFEST_FILE))?;
     for part in &manifest.parts {
         remove_if_exists(&dir.join(&part.name))?;
@@ -149,7 +152,8 @@ fn remove_other_boot_entries(root: &Path, usr: &str) -> anyhow::Result<()> {
         .partition(|entry| entry.target.image == running.path);
     ensure!(
         !own.iter().any(|entry| entry.is_on_trial()),
-        "cannot remove the other OS version because a boot entry is still on trial: reboot the machine first, or wait for its health checks to finish"
+        "cannot remove the other OS version because a boot entry is still on trial: reboot the \
+         machine first, or wait for its health checks to finish"
     );
     // Without an entry, the boot loader finds only the originally installed kernel image.
     if boot_entries::next_entry_to_boot(&entries)
@@ -317,9 +321,10 @@ fn install_kernel_image(
     to: &Path,
     progress: &mut ProgressTracker,
 ) -> anyhow::Result<()> {
-    let parent = to
-        .parent()
-        .context("cannot install the release's kernel image: its path on the EFI system partition has no parent directory")?;
+    let parent = to.parent().context(
+        "cannot install the release's kernel image: its path on the EFI system partition has no \
+         parent directory",
+    )?;
     durable::make_directories(parent)
         .with_context(|| format!("cannot create directory {}", parent.display()))?;
     let partial_path = to.with_extension("part");

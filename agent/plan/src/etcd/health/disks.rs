@@ -61,13 +61,19 @@ pub fn assess_disks(measurements: &[DiskMeasurement]) -> DiskAssessment {
     let mut assessment = DiskAssessment::default();
     for (name, sample) in measurements {
         match sample {
-            Err(why) => assessment.advice.push(format!("cannot measure the disk latency of etcd member {name}: {why}")),
+            Err(why) => assessment.advice.push(format!(
+                "cannot measure the disk latency of etcd member {name}: {why}"
+            )),
             Ok(sample) if sample.count == 0 => assessment.advice.push(format!(
-                "etcd member {name} completed no fsync during the measurement: its disk may be stalled, or it receives no writes from the leader"
+                "etcd member {name} completed no fsync during the measurement: its disk may be \
+                 stalled, or it receives no writes from the leader"
             )),
             Ok(sample) if sample.is_slow() => {
                 let mean = sample.mean();
-                let slow = format!("etcd member {name} has a slow disk: an fsync takes {} on average", milliseconds(mean));
+                let slow = format!(
+                    "etcd member {name} has a slow disk: an fsync takes {} on average",
+                    milliseconds(mean)
+                );
                 match fastest.filter(|_| sample.count >= MIN_COMPARED_FSYNCS) {
                     Some((best, other)) if mean / OUTLIER_FACTOR >= best => {
                         assessment.problems.push(EtcdProblem {
@@ -75,11 +81,14 @@ pub fn assess_disks(measurements: &[DiskMeasurement]) -> DiskAssessment {
                             next: NEXT_STEP.to_owned(),
                         });
                     }
-                    _ => assessment.advice.push(format!("{slow}, and should take less than 10 ms; {NEXT_STEP}")),
+                    _ => assessment.advice.push(format!(
+                        "{slow}, and should take less than 10 ms; {NEXT_STEP}"
+                    )),
                 }
             }
             Ok(sample) if sample.mean() >= SLOW_MEAN => assessment.advice.push(format!(
-                "the disk of etcd member {name} stalled during the measurement: {} fsyncs took {} in total; if this repeats, {NEXT_STEP}",
+                "the disk of etcd member {name} stalled during the measurement: {} fsyncs took {} \
+                 in total; if this repeats, {NEXT_STEP}",
                 sample.count,
                 milliseconds(sample.total_time)
             )),

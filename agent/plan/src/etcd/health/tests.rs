@@ -58,7 +58,9 @@ fn reports_unreachable_members_lost_quorum_missing_leader_learners_and_alarms() 
             &["cp1 leads", "cp2 follows", "cp3 -"],
             true,
             &[
-                "etcd member cp3 is not responding: no response within 5 s / start the etcd member's machine; if it is permanently gone, run: machinectl etcd remove-member cp3",
+                "etcd member cp3 is not responding: no response within 5 s / start the etcd \
+                 member's machine; if it is permanently gone, run: machinectl etcd remove-member \
+                 cp3",
             ],
         ),
         (

@@ -8,7 +8,8 @@ use super::RotationPass;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRotationError {
     #[error(
-        "another rotation of the {scope} is in its {pass} pass on this machine: complete that rotation with the secrets.next.yaml that started it"
+        "another rotation of the {scope} is in its {pass} pass on this machine: complete that \
+         rotation with the secrets.next.yaml that started it"
     )]
     OtherRotationInProgress {
         scope: RotationScope,
@@ -32,7 +33,8 @@ pub enum KeyRotationError {
     )]
     NotStaged { scope: RotationScope },
     #[error(
-        "no administrator has approved the {pass} pass for the {scope} on this machine: run machinectl rotate start or machinectl rotate finish"
+        "no administrator has approved the {pass} pass for the {scope} on this machine: run \
+         machinectl rotate start or machinectl rotate finish"
     )]
     NotApproved {
         scope: RotationScope,

@@ -41,7 +41,8 @@ pub(super) fn check(
     // During a takeover, the config must be able to follow the old API servers.
     if !old.can_read_writes_of(&new) && (try_mode || !is_takeover) {
         let message = "cannot start encrypting with these rules: API servers with the current config could not read the data";
-        let hint = "first give every control plane a config that lists the resource with its current provider first, which is identity for an unencrypted resource";
+        let hint = "first give every control plane a config that lists the resource with its \
+                    current provider first, which is identity for an unencrypted resource";
         return Err(conflict(FIELD, message.into(), hint));
     }
     Ok(())

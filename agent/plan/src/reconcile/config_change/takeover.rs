@@ -53,7 +53,9 @@ pub fn check_section_is_permanent(
     if try_mode && old.is_none() && new.is_some() {
         return Err(conflict(
             FIELD,
-            "cannot be added in try mode: after a revert, the old API servers could not read this machine's Secrets".to_owned(),
+            "cannot be added in try mode: after a revert, the old API servers could not read this \
+             machine's Secrets"
+                .to_owned(),
             "apply the config permanently instead of in try mode",
         ));
     }

@@ -62,10 +62,12 @@ pub(super) fn check_cloned_disk(ctx: &StageContext<'_>, local: &EtcdMember) -> O
     (elsewhere && local.is_responding()).then(|| {
         Verdict::needs_operator(
             format!(
-                "refusing to start etcd: member {} is already running at {address}, so this machine's disk is a clone of that machine's disk",
+                "refusing to start etcd: member {} is already running at {address}, so this \
+                 machine's disk is a clone of that machine's disk",
                 local.display_name()
             ),
-            "delete this clone, and clone only machines that never had a config; to move the etcd member here instead, turn off the original machine",
+            "delete this clone, and clone only machines that never had a config; to move the etcd \
+             member here instead, turn off the original machine",
         )
     })
 }

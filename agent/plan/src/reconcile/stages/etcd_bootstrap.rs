@@ -26,7 +26,8 @@ pub(super) fn plan_bootstrap(ctx: &StageContext<'_>, manifest: &RenderedFile) ->
         if is_stale && observed.host.up < PEER_STARTUP_WAIT {
             return Verdict::needs_operator(
                 format!(
-                    "this machine has just booted with an old bootstrap request: waiting {} s in case another machine has bootstrapped the cluster since",
+                    "this machine has just booted with an old bootstrap request: waiting {} s in \
+                     case another machine has bootstrapped the cluster since",
                     PEER_STARTUP_WAIT.as_secs()
                 ),
                 format!(

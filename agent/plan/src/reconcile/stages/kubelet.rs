@@ -175,8 +175,14 @@ fn refuse_newer_kubelet(ctx: &StageContext<'_>) -> Option<Verdict> {
     let has_joined = observed.kube.has_stored_minors || observed.kube.node.seen().is_some();
     (own > cluster && !has_joined && !observed.host.on_trial).then(|| {
         Verdict::needs_operator(
-            format!("refusing to start kubelet v1.{own}: it is newer than the cluster's Kubernetes v1.{cluster}"),
-            format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config; the machine's image must contain that version"),
+            format!(
+                "refusing to start kubelet v1.{own}: it is newer than the cluster's Kubernetes \
+                 v1.{cluster}"
+            ),
+            format!(
+                "set cluster.kubernetesVersion to v1.{cluster} and apply the config; the \
+                 machine's image must contain that version"
+            ),
         )
     })
 }

@@ -218,7 +218,8 @@ pub(super) fn wait_for_node_ready(ctx: &StageContext<'_>) -> Verdict {
         {
             Verdict::needs_operator(
                 "the node is not Ready: no pod network is running yet",
-                "install a CNI add-on, as a chart in the cluster file or with kubectl; if you have done so, its pods may still be starting: check kubectl get pods -A",
+                "install a CNI add-on, as a chart in the cluster file or with kubectl; if you \
+                 have done so, its pods may still be starting: check kubectl get pods -A",
             )
         }
         Ok(node) => Verdict::waiting(format!("the node is not Ready: {}", node.ready_message)),
@@ -244,10 +245,14 @@ fn observe_restarted_components(ctx: &StageContext<'_>, node: &ObservedNode) -> 
         .chain(LEADER_ELECTED_COMPONENTS.map(|(name, _)| name));
     let starting = names.find(is_pending).or(kube.controller_not_listening);
     match starting.or(kube.api_server_pod_is_pending.then_some("kube-apiserver")) {
-        Some(name) => Verdict::waiting(format!("waiting for {name} to run with its current manifest")),
+        Some(name) => Verdict::waiting(format!(
+            "waiting for {name} to run with its current manifest"
+        )),
         None => Verdict::Blocked {
             cause: BlockedCause::Observing,
-            reason: "the node is Ready; waiting to confirm that the restarted Kubernetes components stay up".to_owned(),
+            reason: "the node is Ready; waiting to confirm that the restarted Kubernetes \
+                     components stay up"
+                .to_owned(),
             next_step: None,
         },
     }

@@ -12,7 +12,8 @@ use crate::render;
 pub(super) fn old_cluster_not_found(ctx: &StageContext<'_>) -> Option<Verdict> {
     let from = ctx.desired.config.takeover()?.from;
     Some(Verdict::waiting(format!(
-        "the {from} cluster in cluster.takeover is not responding at the endpoint {}: check the network, and that the secrets were imported from that cluster",
+        "the {from} cluster in cluster.takeover is not responding at the endpoint {}: check the \
+         network, and that the secrets were imported from that cluster",
         ctx.desired.control_plane_endpoint()
     )))
 }
@@ -30,7 +31,8 @@ pub(super) fn check_first_join(ctx: &StageContext<'_>) -> Option<Verdict> {
     }
     check_api_server_may_join(ctx).or_else(|| match &kube.old_control_plane {
         Probe::Unreadable(why) => Some(Verdict::waiting(format!(
-            "waiting for an API server, to check for kubeadm or Talos control planes before joining: {why}"
+            "waiting for an API server, to check for kubeadm or Talos control planes before \
+             joining: {why}"
         ))),
         Probe::Seen(_) | Probe::Absent => None,
     })
@@ -60,7 +62,10 @@ pub(super) fn check_api_server_may_join(ctx: &StageContext<'_>) -> Option<Verdic
     let (cluster, own) = (kube.cluster_minor?, config.api_server_version().minor());
     (cluster != own).then(|| {
         Verdict::needs_operator(
-            format!("refusing to join with Kubernetes v1.{own}: the cluster that is taken over runs v1.{cluster}"),
+            format!(
+                "refusing to join with Kubernetes v1.{own}: the cluster that is taken over runs \
+                 v1.{cluster}"
+            ),
             format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config"),
         )
     })

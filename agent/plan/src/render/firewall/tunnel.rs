@@ -42,7 +42,9 @@ pub(super) fn write_tunnel_chains(text: &mut String, config: &MachineConfig) {
     ];
     if config.network().firewall.enabled {
         forwarded.extend([
-            "# Outside hosts enter the tunnel only through Services, because they get a pod address.".to_owned(),
+            "# Outside hosts enter the tunnel only through Services, because they get a pod \
+             address."
+                .to_owned(),
             "ct state established,related accept".to_owned(),
             "ct status dnat accept".to_owned(),
             format!("iifname != \"cni0\" oifname \"{TUNNEL_DEVICE}\" drop"),

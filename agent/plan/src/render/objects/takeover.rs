@@ -19,7 +19,8 @@ pub fn takeover_marker() -> Value {
 #[must_use]
 pub fn old_nodes_hint(names: &[String]) -> String {
     format!(
-        "if old machines are still in use, add cluster.takeover to this machine's config; if they are retired and an etcd restore brought their Nodes back, run: kubectl delete node {}",
+        "if old machines are still in use, add cluster.takeover to this machine's config; if they \
+         are retired and an etcd restore brought their Nodes back, run: kubectl delete node {}",
         names.join(" ")
     )
 }

@@ -55,21 +55,29 @@ impl fmt::Display for InvalidTokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::InvalidFormat => f.write_str(
-                "invalid bootstrap token: expected 6 and 16 characters of a-z and 0-9, separated by a dot; omit the token to generate one",
+                "invalid bootstrap token: expected 6 and 16 characters of a-z and 0-9, separated \
+                 by a dot; omit the token to generate one",
             ),
-            Self::UnknownUsage => write!(f, "unknown bootstrap token usage: the valid token usages are {}", TOKEN_USAGES.join(" and ")),
+            Self::UnknownUsage => write!(
+                f,
+                "unknown bootstrap token usage: the valid token usages are {}",
+                TOKEN_USAGES.join(" and ")
+            ),
             Self::InvalidGroup(index) => write!(
                 f,
-                "bootstrap token group {} must be {GROUP_PREFIX} followed by at most {MAX_GROUP_SUFFIX_LEN} characters of a-z, 0-9, : and -, not ending in : or -",
+                "bootstrap token group {} must be {GROUP_PREFIX} followed by at most \
+                 {MAX_GROUP_SUFFIX_LEN} characters of a-z, 0-9, : and -, not ending in : or -",
                 index + 1
             ),
             Self::GroupsWithoutAuth => f.write_str(
-                "bootstrap token groups require the authentication usage: add that usage, or omit the groups",
+                "bootstrap token groups require the authentication usage: add that usage, or omit \
+                 the groups",
             ),
             Self::InvalidDescription => {
                 write!(
                     f,
-                    "the bootstrap token's description must be one line of at most {MAX_DESCRIPTION_LEN} characters"
+                    "the bootstrap token's description must be one line of at most \
+                     {MAX_DESCRIPTION_LEN} characters"
                 )
             }
         }

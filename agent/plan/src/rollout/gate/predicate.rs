@@ -81,7 +81,8 @@ impl Predicate {
         let mut listed = self.values.as_deref()?.split(',');
         if let Some(value) = listed.find(|value| value.trim_matches(TYPOGRAPHIC_QUOTES) != *value) {
             return Some(format!(
-                "the gate's value {value} has typographic quotes, which would be compared as part of the value: remove them, or use straight quotes"
+                "the gate's value {value} has typographic quotes, which would be compared as part \
+                 of the value: remove them, or use straight quotes"
             ));
         }
         let values = self.values.as_deref().filter(|_| !self.equals)?;

@@ -24,7 +24,9 @@ pub enum ParseWindowError {
     #[error("{0:?} {NOT_AN_OFFSET}: {EXAMPLES}")]
     InvalidOffset(String),
     #[error(
-        "{zone:?} {NOT_AN_OFFSET}: to give the maintenance window that time zone's current UTC offset, write \"{window} $(TZ={zone} date +%z)\" (check the spelling, because date takes an unknown name for UTC)"
+        "{zone:?} {NOT_AN_OFFSET}: to give the maintenance window that time zone's current UTC \
+         offset, write \"{window} $(TZ={zone} date +%z)\" (check the spelling, because date takes \
+         an unknown name for UTC)"
     )]
     NamedTimeZone { zone: String, window: String },
     #[error("unexpected {0:?} at the end of the maintenance window: {EXAMPLES}")]

@@ -98,7 +98,9 @@ pub enum RaidAssemblyRefusal {
     )]
     CurrentDiskMissing { current: String },
     #[error(
-        "cannot tell which system disk has the current data: the firmware's record names disk {recorded}, but {newer} was written later; remove the disk whose data you do not want, and boot again"
+        "cannot tell which system disk has the current data: the firmware's record names disk \
+         {recorded}, but {newer} was written later; remove the disk whose data you do not want, \
+         and boot again"
     )]
     ConflictingEvidence { recorded: String, newer: String },
 }

@@ -291,7 +291,9 @@ impl MirrorObservation {
         }
         let Some(source) = self.disk_in_sync(&SystemVolume::ALL) else {
             return Some(
-                "no single disk has both the etcd and the state volume; reboot the machine, so that both disks rejoin the arrays".to_owned(),
+                "no single disk has both the etcd and the state volume; reboot the machine, so \
+                 that both disks rejoin the arrays"
+                    .to_owned(),
             );
         };
         let is_own = self.record.mirror.owns(disk);

@@ -173,12 +173,14 @@ impl MirrorStatus {
             let (result, next_step) = if parts.is_empty() {
                 (
                     "the data was repaired".to_owned(),
-                    "run machinectl raid scrub; a scrub without errors ends this condition; if errors recur, replace the disk",
+                    "run machinectl raid scrub; a scrub without errors ends this condition; if \
+                     errors recur, replace the disk",
                 )
             } else {
                 (
                     format!("{} could not be repaired", parts.join(" and ")),
-                    "replace the disk; if both disks report this, back up the machine's data, replace both disks and install the machine again",
+                    "replace the disk; if both disks report this, back up the machine's data, \
+                     replace both disks and install the machine again",
                 )
             };
             MirrorProblem {

@@ -171,13 +171,19 @@ pub struct MirrorProblem {
     pub next_step: String,
 }
 
-const REPLACE_HINT: &str = "attach an empty disk that matches machine.install.mirror, or run machinectl raid replace SERIAL; machinectl raid status lists the disks";
+const REPLACE_HINT: &str = "attach an empty disk that matches machine.install.mirror, or run \
+                            machinectl raid replace SERIAL; machinectl raid status lists the disks";
 
 /// The next step if an array has no working disk. A regular reboot may need to write to the array.
-pub const FAILED_ARRAY_HINT: &str = "power-cycle the machine with both disks attached; if the array fails again, replace both disks and install the machine again";
+pub const FAILED_ARRAY_HINT: &str = "power-cycle the machine with both disks attached; if the \
+                                     array fails again, replace both disks and install the \
+                                     machine again";
 
 /// The next step if a rebuild cannot read its source.
-pub const STOPPED_REBUILD_HINT: &str = "keep the source disk attached and back up the machine's data; to retry, run machinectl raid replace with the new disk's serial number; if the rebuild stops again, replace the source disk and install the machine again";
+pub const STOPPED_REBUILD_HINT: &str = "keep the source disk attached and back up the machine's \
+                                        data; to retry, run machinectl raid replace with the new \
+                                        disk's serial number; if the rebuild stops again, replace \
+                                        the source disk and install the machine again";
 
 impl MirrorStatus {
     /// Returns the mirror's problem, or `None` if both arrays are redundant.

@@ -178,7 +178,10 @@ impl MinorUpgrade {
     /// Refuses the upgrade during a takeover, because the old machines would not be upgraded too.
     pub fn takeover_refusal(self, config: &MachineConfig) -> Option<String> {
         config.takeover().map(|_| {
-            format!("cannot upgrade to {self} during a takeover: retire the old machines and remove cluster.takeover first")
+            format!(
+                "cannot upgrade to {self} during a takeover: retire the old machines and remove \
+                 cluster.takeover first"
+            )
         })
     }
 }

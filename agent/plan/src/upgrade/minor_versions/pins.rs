@@ -161,7 +161,8 @@ impl PinnedVersions {
             )
         } else if configured > running {
             format!(
-                "this machine runs Kubernetes {running}, and a config change does not upgrade it; to upgrade, run: machinectl rollout start --kubernetes {}",
+                "this machine runs Kubernetes {running}, and a config change does not upgrade it; \
+                 to upgrade, run: machinectl rollout start --kubernetes {}",
                 configured.to_minor_string()
             )
         } else {

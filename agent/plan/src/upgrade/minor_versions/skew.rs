@@ -34,7 +34,8 @@ pub fn reasons_api_server_upgrade_is_blocked(
             node.name
         )),
         Some(kubelet) if is_kubelet_too_old(api_server, kubelet) => Some(format!(
-            "node {} runs kubelet v1.{kubelet}, which is too old for Kubernetes v1.{api_server}: upgrade the node first, or run kubectl delete node {}",
+            "node {} runs kubelet v1.{kubelet}, which is too old for Kubernetes v1.{api_server}: \
+             upgrade the node first, or run kubectl delete node {}",
             node.name, node.name
         )),
         _ => None,

@@ -62,27 +62,31 @@ pub fn preflight_failures(
     }
     if let Some(on_trial) = context.version_on_trial {
         failures.push(format!(
-            "version {on_trial} has not passed its health checks on this machine yet: machinectl status shows the progress"
+            "version {on_trial} has not passed its health checks on this machine yet: machinectl \
+             status shows the progress"
         ));
     }
     if version == context.version {
         failures.push(format!("this machine already runs version {version}"));
     } else if version < context.min_version {
         failures.push(format!(
-            "version {version} is older than the minimum allowed version {}, and has defects that are already fixed on this machine",
+            "version {version} is older than the minimum allowed version {}, and has defects that \
+             are already fixed on this machine",
             context.min_version
         ));
     }
     if context.version < manifest.from {
         failures.push(format!(
-            "version {version} requires at least version {}, but this machine runs {}: upgrade to an intermediate release first",
+            "version {version} requires at least version {}, but this machine runs {}: upgrade to \
+             an intermediate release first",
             manifest.from, context.version
         ));
     }
     for layer in context.disk_layout.required_layers() {
         if !manifest.disk_layers.iter().any(|known| known == layer) {
             failures.push(format!(
-                "version {version} cannot open this machine's disks, because it does not support {layer}: use a newer release"
+                "version {version} cannot open this machine's disks, because it does not support \
+                 {layer}: use a newer release"
             ));
         }
     }
@@ -109,7 +113,8 @@ pub fn insufficient_space_message(bytes: u64, free: u64) -> Option<String> {
     let needed = bytes.saturating_add(RESERVED_BYTES);
     (free < needed).then(|| {
         format!(
-            "the upgrade needs {} MB on the state partition, but only {} MB are free: machinectl health shows what uses the space",
+            "the upgrade needs {} MB on the state partition, but only {} MB are free: machinectl \
+             health shows what uses the space",
             needed / 1_000_000,
             free / 1_000_000
         )

@@ -22,7 +22,8 @@ pub(crate) const ALL_VERSIONS: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "kubeadm detects an edited Corefile by comparing it during an upgrade; here an annotation marks the objects that users may edit",
+        reason: "kubeadm detects an edited Corefile by comparing it during an upgrade; here an \
+                 annotation marks the objects that users may edit",
         files: &[
             "ConfigMap/kube-system/coredns",
             "Service/kube-system/kube-dns",

@@ -82,8 +82,10 @@ const EVERY_POD: &[&str] = &[
 const EVERY_ETCD: &[&str] = &["etcd", "etcd from a registry"];
 
 const FLEXVOLUMES: &str = "/usr is read-only, so flexvolume drivers cannot be installed there";
-const TAINTS: &str = "kubeadm sets the taint in a full init but not in this phase alone; no pod may ever be scheduled on a new control plane before it is tainted";
-const REPLACEABLE: &str = "this annotation lets kubeadm replace the configuration at its next upgrade, but the agent manages the configuration";
+const TAINTS: &str = "kubeadm sets the taint in a full init but not in this phase alone; no pod \
+                      may ever be scheduled on a new control plane before it is tainted";
+const REPLACEABLE: &str = "this annotation lets kubeadm replace the configuration at its next \
+                           upgrade, but the agent manages the configuration";
 const CIS: &str = "the CIS benchmark requires it, and it has no drawback";
 const IMAGE: &str = "the pod runs the OS image's own verified binary from the host's /usr";
 

@@ -102,7 +102,8 @@ pub(crate) const V1_20: &[Difference] = &[
         fields: &[("data.kubelet.cgroupDriver", "", "systemd")],
     },
     Difference {
-        reason: "image garbage collection must not delete the sandbox image, which is not in any registry; until 1.21 kubeadm sets this flag only for Docker",
+        reason: "image garbage collection must not delete the sandbox image, which is not in any \
+                 registry; until 1.21 kubeadm sets this flag only for Docker",
         files: &["kubelet flags"],
         fields: &[(
             "[pod-infra-container-image]",
@@ -129,17 +130,20 @@ pub(crate) const V1_20: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "removed in 1.22; every control plane would have to write the same field, and kubeadm 1.20 finds the endpoints in the pods' annotations",
+        reason: "removed in 1.22; every control plane would have to write the same field, and \
+                 kubeadm 1.20 finds the endpoints in the pods' annotations",
         files: &["ConfigMap/kube-system/kubeadm-config"],
         fields: &[("data.ClusterStatus", "*", "")],
     },
     Difference {
-        reason: "kubeadm creates it since 1.37; an API server client certificate without a group needs the binding, which must exist before such a certificate is used",
+        reason: "kubeadm creates it since 1.37; an API server client certificate without a group \
+                 needs the binding, which must exist before such a certificate is used",
         files: &["ClusterRoleBinding//kubeadm:apiserver-kubelet-client"],
         fields: &[("(object)", "", "present")],
     },
     Difference {
-        reason: "kubeadm creates these objects when it uploads certificates and marks its node, and it did neither when the fixtures were recorded",
+        reason: "kubeadm creates these objects when it uploads certificates and marks its node, \
+                 and it did neither when the fixtures were recorded",
         files: &[
             "Node//cp1",
             "Role/kube-system/kubeadm:kubeadm-certs",

@@ -23,7 +23,8 @@ pub(super) fn check(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Blocker> 
         found.push(blocker(
             BlockerKind::TakeoverEtcd,
             format!("etcd has an active alarm: {alarm}"),
-            "compact and defragment etcd for NOSPACE, or replace the member for CORRUPT; then run etcdctl alarm disarm",
+            "compact and defragment etcd for NOSPACE, or replace the member for CORRUPT; then run \
+             etcdctl alarm disarm",
         ));
     }
     for member in &etcd.members {
@@ -37,7 +38,8 @@ pub(super) fn check(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Blocker> 
             BlockerKind::TakeoverEtcd,
             format!("{} is unhealthy: {problem}", describe_member(member)),
             format!(
-                "repair the member, and check that this workstation can reach its client URL; if its machine no longer exists, run etcdctl member remove {:x}",
+                "repair the member, and check that this workstation can reach its client URL; if \
+                 its machine no longer exists, run etcdctl member remove {:x}",
                 member.id
             ),
         ));

@@ -58,13 +58,23 @@ pub(super) fn check_list(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Bloc
     for member in takeover.etcd().into_iter().flat_map(|etcd| &etcd.members) {
         let (name, subject) = (&member.name, describe_member(member));
         if !takeover.settings.has_stacked_etcd() {
-            found.extend(section.machines.iter().find(|old| is_at(member, old)).map(|old| {
-                blocker(
-                    BlockerKind::TakeoverEtcd,
-                    format!("the external {subject} runs on {}, and would be lost when that machine is retired", old.name),
-                    "move the member to a machine outside the cluster",
-                )
-            }));
+            found.extend(
+                section
+                    .machines
+                    .iter()
+                    .find(|old| is_at(member, old))
+                    .map(|old| {
+                        blocker(
+                            BlockerKind::TakeoverEtcd,
+                            format!(
+                                "the external {subject} runs on {}, and would be lost when that \
+                                 machine is retired",
+                                old.name
+                            ),
+                            "move the member to a machine outside the cluster",
+                        )
+                    }),
+            );
         } else if !(name.is_empty()
             || survey.machine(name).is_some()
             || survey.runs_machined(name)
@@ -73,7 +83,11 @@ pub(super) fn check_list(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Bloc
             found.push(blocker(
                 BlockerKind::TakeoverMachines,
                 format!("{subject} belongs to no machine in the cluster file"),
-                format!("add its machine to cluster.takeover.machines, or run etcdctl member remove {:x}", member.id),
+                format!(
+                    "add its machine to cluster.takeover.machines, or run etcdctl member remove \
+                     {:x}",
+                    member.id
+                ),
             ));
         }
     }

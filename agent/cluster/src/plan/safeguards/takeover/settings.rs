@@ -58,10 +58,13 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
         }
         own.extend(check_address_holder(settings, node));
         if node.needs_flannel_plugin {
-            own.push(blocker(BlockerKind::TakeoverPodNetwork,
-"Flannel does not install its CNI plugin, and the OS image lacks that plugin, so no pod could start on a new machine",
-"add the init container install-cni-plugin and its volume /opt/cni/bin from Flannel's own manifest to the DaemonSet, and wait for its pods to restart",
-));
+            own.push(blocker(
+                BlockerKind::TakeoverPodNetwork,
+                "Flannel does not install its CNI plugin, and the OS image lacks that plugin, so \
+                 no pod could start on a new machine",
+                "add the init container install-cni-plugin and its volume /opt/cni/bin from \
+                 Flannel's own manifest to the DaemonSet, and wait for its pods to restart",
+            ));
         }
         own.retain(|finding| seen.insert(finding.message.clone()));
         for mut finding in own {
@@ -108,7 +111,11 @@ fn check_new_machines(takeover: &TakeoverSurvey) -> Vec<Blocker> {
     for kind in &settings.keys.unusable_cas {
         found.push(blocker(
             BlockerKind::TakeoverKeys,
-            format!("the CA {} in the secrets file has no private key, or is outside its validity period", kind.common_name()),
+            format!(
+                "the CA {} in the secrets file has no private key, or is outside its validity \
+                 period",
+                kind.common_name()
+            ),
             format!("every new control plane needs a valid CA with its key; {REIMPORT_HINT}"),
         ));
     }
@@ -169,8 +176,11 @@ fn check_cluster(settings: &TakeoverSettings, live: &LiveCluster) -> Vec<Blocker
     {
         found.push(blocker(
             BlockerKind::TakeoverVersion,
-            format!("etcd member {name} runs {version}, but cluster.takeover.etcdVersion is 3.{pinned}"),
-            "set etcdVersion to the minor version of the old members; if they differ, finish their upgrade first",
+            format!(
+                "etcd member {name} runs {version}, but cluster.takeover.etcdVersion is 3.{pinned}"
+            ),
+            "set etcdVersion to the minor version of the old members; if they differ, finish \
+             their upgrade first",
         ));
     }
     found
@@ -185,7 +195,8 @@ fn check_endpoint(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Block
             format!(
                 "the endpoint {endpoint} is on loopback, so new machines cannot reach the cluster through it"
             ),
-            "first move the old cluster's kubelets, kube-proxy and pod network to a load balancer or a virtual IP, and set cluster.controlPlaneEndpoint to it",
+            "first move the old cluster's kubelets, kube-proxy and pod network to a load balancer \
+             or a virtual IP, and set cluster.controlPlaneEndpoint to it",
         ));
     }
     let owner = takeover
@@ -199,7 +210,8 @@ fn check_endpoint(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Block
                 "the endpoint {endpoint} is the own address of {}, and stops working when that machine is retired",
                 old.name
             ),
-            "first move the old cluster's kubelets, kube-proxy and kubeconfigs to a load balancer or a virtual IP, and set cluster.controlPlaneEndpoint to it",
+            "first move the old cluster's kubelets, kube-proxy and kubeconfigs to a load balancer \
+             or a virtual IP, and set cluster.controlPlaneEndpoint to it",
         ));
     }
     let failure = live
@@ -230,7 +242,8 @@ fn check_address_holder(settings: &TakeoverSettings, node: &LiveNode) -> Option<
     Some(blocker(
         BlockerKind::TakeoverEndpoint,
         format!(
-            "the static pod {pod} may announce the endpoint's address, but the file has no cluster.virtualIP, so the endpoint would stop with the last old control plane"
+            "the static pod {pod} may announce the endpoint's address, but the file has no \
+             cluster.virtualIP, so the endpoint would stop with the last old control plane"
         ),
         "set cluster.virtualIP; if the address is announced with BGP or is not the endpoint, replace the static pod with a DaemonSet",
     ))
@@ -266,7 +279,8 @@ fn check_kube_proxy(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Blo
         format!(
             "kube-proxy reaches the Kubernetes API at {server}, which depends on the old machines"
         ),
-        "set the server in the ConfigMap kube-system/kube-proxy to a load balancer or a virtual IP, and restart kube-proxy; do the same for the old kubelets and the pod network",
+        "set the server in the ConfigMap kube-system/kube-proxy to a load balancer or a virtual \
+         IP, and restart kube-proxy; do the same for the old kubelets and the pod network",
     ))
 }
 
@@ -295,7 +309,9 @@ fn check_virtual_ip_port(config: &MachineConfig, live: &LiveCluster) -> Option<B
             "{client} uses port {port} of the virtual IP, but new control planes serve only port {API_SERVER_PORT}"
         ),
         format!(
-            "change the port to {API_SERVER_PORT} in the old kubelets' kubeconfigs, the ConfigMap kube-system/kube-proxy, the pod network and cluster.controlPlaneEndpoint, and restart these clients"
+            "change the port to {API_SERVER_PORT} in the old kubelets' kubeconfigs, the ConfigMap \
+             kube-system/kube-proxy, the pod network and cluster.controlPlaneEndpoint, and \
+             restart these clients"
         ),
     ))
 }
@@ -312,22 +328,31 @@ fn check_etcd_overrides(takeover: &TakeoverSurvey, node: &LiveNode) -> Option<Bl
         format!(
             "the API server stores some resources in a second etcd at {url}, which would be lost with the old machines"
         ),
-        "move that etcd to machines outside the cluster; if it stores only Events, remove etcd-servers-overrides from the old API servers and the cluster file",
+        "move that etcd to machines outside the cluster; if it stores only Events, remove \
+         etcd-servers-overrides from the old API servers and the cluster file",
     ))
 }
 
 fn check_stored_data(takeover: &TakeoverSurvey) -> Option<Blocker> {
     const COPY_HINT: &str = "copy the old API servers' current EncryptionConfiguration to importedEncryption in the secrets file";
     let (message, next) = match takeover.etcd()?.key_mismatch.as_ref()? {
-KeyMismatch::Unreadable { etcd_key } => (
-format!("no key in the secrets file decrypts {etcd_key} in etcd"),
-format!("{COPY_HINT}; if the old API servers cannot read the object either, restore its key or delete the object with etcdctl"),
-),
-KeyMismatch::OtherWriteKey => (
-"new API servers would encrypt Secrets differently from the newest Secret in etcd, so the old API servers may be unable to read them".to_owned(),
-format!("{COPY_HINT}; if that is already the case, create any Secret through an old API server, and try again"),
-),
-};
+        KeyMismatch::Unreadable { etcd_key } => (
+            format!("no key in the secrets file decrypts {etcd_key} in etcd"),
+            format!(
+                "{COPY_HINT}; if the old API servers cannot read the object either, restore its \
+                 key or delete the object with etcdctl"
+            ),
+        ),
+        KeyMismatch::OtherWriteKey => (
+            "new API servers would encrypt Secrets differently from the newest Secret in etcd, so \
+             the old API servers may be unable to read them"
+                .to_owned(),
+            format!(
+                "{COPY_HINT}; if that is already the case, create any Secret through an old API \
+                 server, and try again"
+            ),
+        ),
+    };
     Some(blocker(BlockerKind::TakeoverEncryption, message, next))
 }
 
@@ -337,8 +362,13 @@ fn check_api_server(settings: &TakeoverSettings, server: &ApiServer) -> Vec<Bloc
     if minor_version(&server.version) != Some(wanted.minor()) {
         found.push(blocker(
             BlockerKind::TakeoverVersion,
-            format!("the API server runs Kubernetes {}, but the file has {}", server.version, wanted.to_minor_string()),
-            "set cluster.kubernetesVersion to the minor version of the old control planes; if they differ, finish their upgrade first",
+            format!(
+                "the API server runs Kubernetes {}, but the file has {}",
+                server.version,
+                wanted.to_minor_string()
+            ),
+            "set cluster.kubernetesVersion to the minor version of the old control planes; if \
+             they differ, finish their upgrade first",
         ));
     }
     if server
@@ -356,7 +386,10 @@ fn check_api_server(settings: &TakeoverSettings, server: &ApiServer) -> Vec<Bloc
         found.push(blocker(
             BlockerKind::TakeoverEncryption,
             "the API server uses KMS encryption, which machined does not support",
-            format!("rewrite the encrypted objects with a secretbox key, remove the kms provider, and {REIMPORT_HINT}"),
+            format!(
+                "rewrite the encrypted objects with a secretbox key, remove the kms provider, and \
+                 {REIMPORT_HINT}"
+            ),
         ));
     }
     found

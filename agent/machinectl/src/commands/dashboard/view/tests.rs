@@ -160,7 +160,9 @@ fn every_dashboard_tab_matches_its_snapshot() {
     dashboard.apply_action(NavigationAction::SelectTab(DetailTab::Logs));
     dashboard.apply_update(
         FeedUpdate::StreamFailed(
-            "cp2: logs is not permitted: this call requires the operator role; the role of ann is reader".into(),
+            "cp2: logs is not permitted: this call requires the operator role; the role of ann is \
+             reader"
+                .into(),
         ),
         started,
     );

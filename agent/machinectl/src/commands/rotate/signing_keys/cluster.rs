@@ -115,7 +115,10 @@ impl RotatingCluster {
         Err(Failure::refused(format!(
             "cannot rotate the keys of {target}: the machine at that address has no config"
         ))
-        .with_next_step("check the address; if the machine was reset, configure it or remove it from the cluster first"))
+        .with_next_step(
+            "check the address; if the machine was reset, configure it or remove it from the \
+             cluster first",
+        ))
     }
 
     /// Returns a rollout that lists the machines, without checking pods or earlier rotations.
@@ -227,9 +230,13 @@ impl RotatingCluster {
                 }
             };
             Err(Failure::refused(format!(
-                "cannot send the new keys to {name}, which the cluster lists with the role {role}: {problem}"
+                "cannot send the new keys to {name}, which the cluster lists with the role \
+                 {role}: {problem}"
             ))
-            .with_next_step("specify the directory that has all configs, or name all control planes and etcd machines with -n NAME=ADDRESS"))
+            .with_next_step(
+                "specify the directory that has all configs, or name all control planes and etcd \
+                 machines with -n NAME=ADDRESS",
+            ))
         };
         let machines = rollout.machines.iter().filter_map(|machine| {
             let mut roles = [Role::ControlPlane, Role::Etcd].into_iter();
@@ -439,7 +446,8 @@ fn open_saved_context(common: &GlobalArgs, local: &RotationFiles<'_>) -> Result<
         return Ok(session);
     }
     Err(Failure::refused(format!(
-        "context {} and the secrets have different machine CAs: they belong to different clusters, or the secrets are outdated",
+        "context {} and the secrets have different machine CAs: they belong to different \
+         clusters, or the secrets are outdated",
         context.name
     ))
     .with_next_step("select the cluster's context with --context, and use its newest secrets"))

@@ -30,9 +30,12 @@ pub(super) fn choose_keys(saved: SavedKeys, now: bool, path: &Path) -> Result<Ke
     match (saved.slowest_pass, saved.in_secrets_file) {
         (RotationPass::Forget, true) => Ok(KeySource::Generated),
         (RotationPass::Forget, false) => Err(Failure::refused(format!(
-            "the secrets file is outdated: the cluster has completed the rotation to the keys in {path}"
+            "the secrets file is outdated: the cluster has completed the rotation to the keys in \
+             {path}"
         ))
-        .with_next_step("update the secrets file with machinectl rotate finish, then run this command again")),
+        .with_next_step(
+            "update the secrets file with machinectl rotate finish, then run this command again",
+        )),
         (_, true) if !now => Err(Failure::refused(format!(
             "the secrets file already has the keys in {path}: the last rotation is being finished"
         ))
@@ -57,8 +60,14 @@ pub(super) fn check_leaked_keys_are_replaced(
     if kept.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(format!("this run only continues an earlier rotation: the secrets file's keys for {} stay in force", kept.join(" and ")))
-.with_next_step("when machinectl rollout status reports that rotation as done, run this command again to replace these keys"))
+    Err(Failure::failed(format!(
+        "this run only continues an earlier rotation: the secrets file's keys for {} stay in force",
+        kept.join(" and ")
+    ))
+    .with_next_step(
+        "when machinectl rollout status reports that rotation as done, run this command again to \
+         replace these keys",
+    ))
 }
 
 /// Returns the pass after which `rotate start` stops.
@@ -82,10 +91,14 @@ pub(super) fn check_stale_tokens(
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "cannot finish the rotation: pods have used service account tokens that they should have read again (serviceaccount_stale_tokens_total is {requests}); {}",
+        "cannot finish the rotation: pods have used service account tokens that they should have \
+         read again (serviceaccount_stale_tokens_total is {requests}); {}",
         describe_old_pods(old_pods)
     ))
-    .with_next_step("restart the pods that keep their first token, network DaemonSets such as Multus first; the count does not fall afterwards, so then add --accept-stale-tokens"))
+    .with_next_step(
+        "restart the pods that keep their first token, network DaemonSets such as Multus first; \
+         the count does not fall afterwards, so then add --accept-stale-tokens",
+    ))
 }
 
 /// Refuses to retire the service account key while `pods` may have left an old token on a host.
@@ -93,8 +106,15 @@ pub(super) fn check_host_tokens(pods: &[String]) -> Result<(), Failure> {
     if pods.is_empty() {
         return Ok(());
     }
-    Err(Failure::refused(format!("cannot finish the rotation: these DaemonSet pods started before the issue pass, and may have copied an old token to a writable hostPath:\n  {}", pods.join("\n  ")))
-.with_next_step("restart each DaemonSet with kubectl -n NAMESPACE rollout restart daemonset NAME, or add --accept-stale-tokens"))
+    Err(Failure::refused(format!(
+        "cannot finish the rotation: these DaemonSet pods started before the issue pass, and may \
+         have copied an old token to a writable hostPath:\n  {}",
+        pods.join("\n  ")
+    ))
+    .with_next_step(
+        "restart each DaemonSet with kubectl -n NAMESPACE rollout restart daemonset NAME, or add \
+         --accept-stale-tokens",
+    ))
 }
 
 pub(super) fn describe_old_pods(pods: &[String]) -> String {

@@ -41,9 +41,12 @@ pub(super) async fn time_until_tokens_are_replaced(
             (RotationScope::Kubernetes, _) if args.now => {}
             (_, RotationPass::Staged | RotationPass::Trust) => {
                 return Err(Failure::refused(format!(
-                    "cannot finish the rotation: not all control planes sign with the new {scope} yet"
+                    "cannot finish the rotation: not all control planes sign with the new {scope} \
+                     yet"
                 ))
-                .with_next_step("run machinectl rotate start with --wait, then run this command again"));
+                .with_next_step(
+                    "run machinectl rotate start with --wait, then run this command again",
+                ));
             }
             (RotationScope::Kubernetes, RotationPass::Issue) => {
                 wait = TOKEN_REFRESH_TIME.saturating_sub(duration);
@@ -60,7 +63,8 @@ pub(super) fn refuse_if_too_early(wait: Duration) -> Result<(), Failure> {
     }
     let whole_minutes = Duration::from_secs(wait.as_secs().next_multiple_of(60));
     Err(Failure::refused(
-        "cannot finish the rotation yet: kubelets need up to 24 hours to replace their pods' service account tokens",
+        "cannot finish the rotation yet: kubelets need up to 24 hours to replace their pods' \
+         service account tokens",
     )
     .with_next_step(format!(
         "run this command again in {}, or add --now if the old keys have leaked",
@@ -78,12 +82,21 @@ pub(super) async fn report_what_breaks(
 ) -> Result<(), Failure> {
     let (scopes, mut broken) = (local.scopes(), Vec::new());
     if scopes.contains(&RotationScope::MachineApi) {
-        broken.push("contexts, metrics scrapers' certificates, enrolment bundles, seeds and installer images from the old machine CA; your context is replaced".to_owned());
+        broken.push(
+            "contexts, metrics scrapers' certificates, enrolment bundles, seeds and installer \
+             images from the old machine CA; your context is replaced"
+                .to_owned(),
+        );
     }
     if scopes.contains(&RotationScope::Kubernetes) {
         broken.push("kubeconfigs and etcd client certificates from the old CAs".to_owned());
         if args.now {
-            broken.push("the service account tokens of running pods, until their kubelets have replaced the tokens or you restart the pods; restart network DaemonSets such as Multus or Calico first".to_owned());
+            broken.push(
+                "the service account tokens of running pods, until their kubelets have replaced \
+                 the tokens or you restart the pods; restart network DaemonSets such as Multus or \
+                 Calico first"
+                    .to_owned(),
+            );
         }
         let impact = cluster.impact(holders, local, !args.now).await?;
         if impact.stale_token_requests > 0 {
@@ -102,11 +115,13 @@ pub(super) async fn report_what_breaks(
             && pass < RotationPass::Forget
         {
             return Err(Failure::refused(format!(
-                "cannot finish the rotation: these token Secrets are signed with the old key, and would stop working:\n  {}",
+                "cannot finish the rotation: these token Secrets are signed with the old key, and \
+                 would stop working:\n  {}",
                 secrets.join("\n  ")
             ))
             .with_next_step(format!(
-                "renew each token and give it to its users, or add --invalidate-tokens; to renew a token: {RENEW_TOKEN_COMMAND}"
+                "renew each token and give it to its users, or add --invalidate-tokens; to renew \
+                 a token: {RENEW_TOKEN_COMMAND}"
             )));
         }
         let (pods, is_accepted) = (impact.old_pods, args.now || args.accept_stale_tokens);

@@ -114,7 +114,8 @@ impl<'a> RotationFiles<'a> {
             return Ok(());
         };
         Err(Failure::refused(format!(
-            "the {kind} in {} does not replace the {kind} in the cluster's secrets: the file is from an earlier rotation or from another cluster",
+            "the {kind} in {} does not replace the {kind} in the cluster's secrets: the file is \
+             from an earlier rotation or from another cluster",
             self.next_path.display()
         ))
         .with_next_step("move that file elsewhere, or name the right file with --next-secrets"))
@@ -261,7 +262,8 @@ impl<'a> RotationFiles<'a> {
             return Ok(machine_config::generate::render_secrets_yaml(&new));
         }
         Err(Failure::refused(format!(
-            "cannot write the new keys into {}: its ClusterSecrets are not in the format that machinectl writes",
+            "cannot write the new keys into {}: its ClusterSecrets are not in the format that \
+             machinectl writes",
             path.display()
         ))
         .with_next_step("start each top-level field of that document on a line of its own"))

@@ -55,7 +55,9 @@ fn check_selected_nics(
     }
     Err(ConfigConflict {
         field: "machine.network.interfaces",
-        message: "selects only NICs whose driver comes from an extension, so the locked machine could not reach a Tang server".to_owned(),
+        message: "selects only NICs whose driver comes from an extension, so the locked machine \
+                  could not reach a Tang server"
+            .to_owned(),
         hint: "add a NIC that the OS image supports, with a route to the servers".to_owned(),
     })
 }

@@ -108,7 +108,11 @@ pub(super) async fn advertised_keys(server: &TangServer) -> anyhow::Result<Vec<P
         }
     }
     let pinned = pinned.with_context(|| {
-        format!("the server does not advertise the key {}; compare the thumbprint with the output of tang-show-keys", server.thumbprint)
+        format!(
+            "the server does not advertise the key {}; compare the thumbprint with the output of \
+             tang-show-keys",
+            server.thumbprint
+        )
     })?;
     let verified = jose(&["jws", "ver", "-i", &signed, "-k-"], &pinned).await;
     verified.context("the pinned key has not signed the server's advertisement")?;

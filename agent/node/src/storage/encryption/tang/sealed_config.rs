@@ -76,7 +76,8 @@ async fn bind_available_servers(servers: &[TangServer]) -> anyhow::Result<Vec<Ta
         }
         if Instant::now() >= deadline {
             bail!(
-                "{}\nnext: check machine.encryption.servers, and that the machine reaches a server before it has a config, without a NIC driver from an extension",
+                "{}\nnext: check machine.encryption.servers, and that the machine reaches a \
+                 server before it has a config, without a NIC driver from an extension",
                 NoTangServer(reasons)
             );
         }

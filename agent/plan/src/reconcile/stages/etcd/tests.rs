@@ -118,7 +118,8 @@ fn machine_without_data_joins_unless_learner_pending_name_or_url_taken_or_quorum
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c own c 100"],
-            "a machine with the same name, own at https://c:2380, is already an etcd member and is responding / give this machine a different hostname",
+            "a machine with the same name, own at https://c:2380, is already an etcd member and \
+             is responding / give this machine a different hostname",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c cp3 own -"],
@@ -132,7 +133,8 @@ fn machine_without_data_joins_unless_learner_pending_name_or_url_taken_or_quorum
         // Changes that could break quorum are refused, and the message gives the voter counts.
         (
             &["a cp1 a 100", "b cp2 b -", "c own own -"],
-            "cannot remove this machine's former etcd member: only 1 of 3 etcd voters respond, and a membership change needs a quorum of 2 / start",
+            "cannot remove this machine's former etcd member: only 1 of 3 etcd voters respond, \
+             and a membership change needs a quorum of 2 / start",
         ),
         (
             &["c own own -"],
@@ -193,7 +195,8 @@ fn old_bootstrap_request_waits_after_boot_and_is_blocked_if_a_peer_has_bootstrap
     assert_eq!(late(PEER_STARTUP_WAIT), format!("write {}", manifest.path));
     observed.etcd.begun_elsewhere = Some("cp2".to_owned());
     let blocked = plan(&observed);
-    let expected = "this machine has a pending bootstrap request, but cp2 has already bootstrapped the cluster / machinectl etcd join -n own";
+    let expected = "this machine has a pending bootstrap request, but cp2 has already \
+                    bootstrapped the cluster / machinectl etcd join -n own";
     assert!(blocked.starts_with(expected), "{blocked}");
     // The manifest was already written, but etcd has no data yet.
     let observed_file = crate::reconcile::observed::ObservedFile {

@@ -315,10 +315,12 @@ fn voter_counts_as_active_if_it_responds_or_etcd_only_just_became_unreachable() 
 fn lock_is_released_when_etcd_and_api_server_are_healthy() {
     let desired = desired();
     let released = "release the maintenance lock";
-    let unhealthy = "this machine is still holding the maintenance lock: the local etcd member or API server is not yet healthy and up to date / ";
+    let unhealthy = "this machine is still holding the maintenance lock: the local etcd member or \
+                     API server is not yet healthy and up to date / ";
     let not_picked_up = "this machine is still holding the maintenance lock: the kubelet may not have picked up the changed manifest yet / ";
     type Change = fn(&DesiredState, &mut ObservedState);
-    let kubelet_down = "this machine is still holding the maintenance lock: the kubelet is not running, so it has not picked up the changed manifest / ";
+    let kubelet_down = "this machine is still holding the maintenance lock: the kubelet is not \
+                        running, so it has not picked up the changed manifest / ";
     let rows: [(Probe<ObservedLock>, Change, &str); 19] = [
         (Probe::Absent, |_, _| {}, "Settled"),
         (

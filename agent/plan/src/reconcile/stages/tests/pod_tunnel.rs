@@ -18,7 +18,8 @@ use crate::render::{ConfigManagedKeys, mtu_in_cni_config};
 const OWN_KEY: TunnelPublicKey = TunnelPublicKey([200; 32]);
 const ON: &str = "{tunnel: wireguard}";
 const OFF: &str = "bridge";
-const DUAL_STACK: &str = "{tunnel: wireguard}\n  networking: {podSubnet: '10.244.0.0/16,fd44::/56', serviceSubnet: '10.96.0.0/16,fd96::/112'}";
+const DUAL_STACK: &str = "{tunnel: wireguard}\n  networking: {podSubnet: \
+                          '10.244.0.0/16,fd44::/56', serviceSubnet: '10.96.0.0/16,fd96::/112'}";
 const STAGES: [Stage; 4] = [Stage::Firewall, Stage::Node, Stage::Network, Stage::Routes];
 
 pub(super) fn set_device(observed: &mut ObservedState, device: &TunnelDevice) {

@@ -11,7 +11,8 @@ pub enum ReleaseManifestError {
     #[error("the file is a release of {product}, not of {PRODUCT}")]
     WrongProduct { product: String },
     #[error(
-        "release {version} has manifest format {format}, but this machine's agent supports only format {MANIFEST_FORMAT}: upgrade to an intermediate release first"
+        "release {version} has manifest format {format}, but this machine's agent supports only \
+         format {MANIFEST_FORMAT}: upgrade to an intermediate release first"
     )]
     UnsupportedFormat { version: OsVersion, format: u32 },
     #[error("cannot parse the manifest of release {version}: {error}")]
