@@ -79,6 +79,7 @@ lint:
     {{ go_env }} .ci/lint_scripts.py
     python3 -B -m unittest discover --start-directory .ci/tests
     cargo fmt --all --check
+    python3 -B .ci/long_strings.py
     cargo clippy --workspace --all-targets --quiet -- -D warnings
 
 # Checks which crates and modules may depend on each other.

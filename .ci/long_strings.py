@@ -1,0 +1,74 @@
+#!/usr/bin/env python3
+"""Reports the Rust string literals that must be wrapped with a backslash at the end of a line.
+
+If a literal does not fit its line, rustfmt may leave the whole enclosing expression unformatted, and still exit
+with 0. To find such a literal, this script indents its line wrongly and checks whether rustfmt corrects that.
+Run the script from the repository's root, on formatted code.
+"""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from lint_scripts import repository_files
+
+RUSTFMT_WIDTH = 100
+MAX_WIDTH = 140
+TOKEN = re.compile(r"""//[^\n]* | \b[bc]?r(\#*)".*?"\1 | '(?:\\.|[^'\\])' | "(?:\\.|[^"\\])*" """, re.VERBOSE | re.DOTALL)
+
+
+def end_column(token: re.Match[str]) -> int:
+    return token.end() - token.string.rfind("\n", 0, token.end()) - 1
+
+
+def overlong_literals(source: str) -> Iterator[tuple[int, re.Match[str]]]:
+    """Yields the line index of each single-line literal that ends too far right and has a space to wrap at."""
+    for token in TOKEN.finditer(source):
+        is_wrappable = token[0].startswith('"') and "\n" not in token[0] and " " in token[0]
+        if is_wrappable and end_column(token) >= RUSTFMT_WIDTH:
+            yield source.count("\n", 0, token.start()), token
+
+
+def skipped_lines(source: str, indexes: set[int]) -> set[int]:
+    """Returns those of the lines whose indentation rustfmt does not correct."""
+    lines = [" " * (index in indexes) + line for index, line in enumerate(source.split("\n"))]
+    command = ["rustfmt", "--edition", "2024"]
+    result = subprocess.run(command, input="\n".join(lines), stdout=subprocess.PIPE, text=True, check=True)
+    formatted = set(result.stdout.split("\n"))
+    return {index for index in indexes if lines[index] in formatted}
+
+
+def literals_to_wrap(source: str) -> list[tuple[int, re.Match[str]]]:
+    literals = list(overlong_literals(source))
+    if not literals:
+        return []
+    indexes = skipped_lines(source, {index for index, _ in literals})
+    indexes |= {index for index, token in literals if end_column(token) > MAX_WIDTH}
+    if indexes:
+        # The author formats macros such as json!, and items with #[rustfmt::skip], whatever their strings' length.
+        shortened = source
+        for index, token in reversed(literals):
+            shortened = f'{shortened[: token.start()]}"{index}"{shortened[token.end() :]}'
+        indexes -= skipped_lines(shortened, indexes)
+    return [(index, token) for index, token in literals if index in indexes]
+
+
+def rust_files() -> list[Path]:
+    files = (path for path in repository_files() if path.suffix == ".rs")
+    return [path for path in files if not path.read_text().startswith("// This file is @generated")]
+
+
+def main() -> None:
+    problems = [
+        f"{path}:{index + 1}: this string is too long for rustfmt; continue it on the next line with \\"
+        for path in rust_files()
+        for index, _ in literals_to_wrap(path.read_text())
+    ]
+    if problems:
+        sys.exit("\n".join(problems))
+
+
+if __name__ == "__main__":
+    main()
