@@ -11,6 +11,12 @@ impl Review<'_> {
     pub(super) fn check_bootstrap(&self, found: &mut Findings) {
         let goal = self.inputs.goal;
         match self.inputs.state {
+            // A cluster without workers looks new when its control planes have lost their disks.
+            ClusterState::New | ClusterState::Lost if goal.prepares_restore() => {
+                let warning =
+                    "the cluster has lost its data; restore a backup with machinectl etcd recover";
+                found.warn(warning.to_owned());
+            }
             ClusterState::New if goal.bootstrap && goal.selected.is_some() => {
                 let message = "--bootstrap needs the whole cluster, but -n selects machines";
                 found.block(
@@ -40,13 +46,7 @@ impl Review<'_> {
                      {}; a bootstrap would start a second, empty cluster",
                     names.join(", ")
                 );
-                if goal.bootstrap || goal.replace.is_empty() {
-                    found.block(BlockerKind::ClusterLost, None, message, RECOVERY_HINT);
-                } else {
-                    let warning = "the cluster has lost its data; restore a backup with \
-                                   machinectl etcd recover";
-                    found.warn(warning.to_owned());
-                }
+                found.block(BlockerKind::ClusterLost, None, message, RECOVERY_HINT);
             }
             ClusterState::Unknown if goal.bootstrap || goal.selected.is_none() => {
                 let message = "no running cluster was found, and not every machine has reported \

@@ -207,3 +207,14 @@ fn new_machine_does_not_let_a_change_pass_a_node_that_has_lost_its_pod_network()
     world.configured("cp2").is_node_ready = true;
     assert_eq!(first_action(&world), Action::Wait);
 }
+
+#[test]
+fn only_machine_of_a_cluster_is_enrolled_for_a_restore_without_a_bootstrap() {
+    let mut world = World::new("c1");
+    assert_eq!(world.blockers(), [BlockerKind::NeedsBootstrap]);
+    world.goal.replace = names("c1");
+    assert_eq!(world.steps(), "Enrol c1");
+    assert!(world.plan().warnings[0].contains("etcd recover"));
+    world.enrol("c1");
+    assert_eq!(world.steps(), "");
+}
