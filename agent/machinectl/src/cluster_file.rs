@@ -26,7 +26,7 @@ use machine_config::{ClusterSecrets, generate};
 use machine_pki::Secret;
 use machine_plan::formats::os_version::OsVersion;
 
-use crate::client::target::{ContextNode, Target, target_of};
+use crate::client::target::{ContextNode, target_of};
 use crate::failure::Failure;
 use crate::files;
 use crate::secrets_file::{SecretsFile, SecretsKeyArgs};

@@ -31,7 +31,7 @@ use crate::args::{ClusterPlanArgs, DiffClusterArgs};
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session::{self, GlobalArgs, Session};
 use crate::client::target::{Target, target_of};
-use crate::cluster_file::{self, ClusterFile};
+use crate::cluster_file::ClusterFile;
 use crate::failure::{Failure, FailureKind};
 use crate::operations::configs::USER_SUFFIX;
 use crate::operations::extensions::Delivery;

@@ -9,7 +9,7 @@ use crate::client::context;
 use crate::client::identity::{self, ClientCertSpec};
 use crate::client::session::{GlobalArgs, Session};
 use crate::client::target::target_of;
-use crate::cluster_file::{self, ClusterFile};
+use crate::cluster_file::ClusterFile;
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 use crate::kubeconfig::{self, MergeOptions};

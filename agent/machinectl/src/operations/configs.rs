@@ -9,7 +9,6 @@ use crate::client::connection::ApiConnection;
 use crate::client::session::Session;
 use crate::client::target::{self, ContextNode, Target};
 use crate::cluster_file::documents::ConfigDocument;
-use crate::commands::apply::converge::apply;
 use crate::failure::Failure;
 use crate::files;
 use crate::output::pluralize;

@@ -105,7 +105,6 @@ async fn query_member(
         peer_urls: member.peer_urls.clone(),
         learner: member.is_learner,
         silent: "the member advertises no client URL that other machines can use".to_owned(),
-        ..EtcdMember::default()
     };
     let is_local = |host: String| {
         host == "localhost"
