@@ -5,6 +5,8 @@
     reason = "the next run regenerates a partially written file"
 )]
 
+#[path = "generated/extensible.rs"]
+mod extensible;
 #[path = "generated/reference.rs"]
 mod reference;
 
@@ -26,11 +28,9 @@ fn committed_code_matches_the_protobuf_files() {
         let serialize = r#"#[derive(serde::Serialize)] #[serde(rename_all = "camelCase")]"#;
         builder.message_attribute(format!(".machine.v1.{name}"), serialize)
     });
-    builder
-        .out_dir(out.path())
-        .file_descriptor_set_path(out.path().join("descriptors.bin"))
-        .compile_fds(descriptors.clone())
-        .expect("generate code");
+    let code = extensible::generate(builder, &descriptors, include_str!("generated/frozen.txt"));
+    let code = code.unwrap_or_else(|error| panic!("{error}"));
+    std::fs::write(out.path().join("machine.v1.rs"), code).expect("write code");
     let bytes = prost::Message::encode_to_vec(&descriptors);
     std::fs::write(out.path().join("descriptors.bin"), bytes).expect("write descriptors");
     for name in ["machine.v1.rs", "descriptors.bin"] {
