@@ -16,7 +16,9 @@ from lint_scripts import repository_files
 
 RUSTFMT_WIDTH = 100
 MAX_WIDTH = 140
-TOKEN = re.compile(r"""//[^\n]* | \b[bc]?r(\#*)".*?"\1 | '(?:\\.|[^'\\])' | "(?:\\.|[^"\\])*" """, re.VERBOSE | re.DOTALL)
+# A literal of this length fits at the left margin, but may not fit with its correct indentation.
+LONG_LITERAL = 70
+TOKEN = re.compile(r"""//[^\n]* | /\*.*?\*/ | \b[bc]?r(\#*)".*?"\1 | '(?:\\.|[^'\\])' | "(?:\\.|[^"\\])*" """, re.VERBOSE | re.DOTALL)
 
 
 def end_column(token: re.Match[str]) -> int:
@@ -24,10 +26,10 @@ def end_column(token: re.Match[str]) -> int:
 
 
 def overlong_literals(source: str) -> Iterator[tuple[int, re.Match[str]]]:
-    """Yields the line index of each single-line literal that ends too far right and has a space to wrap at."""
+    """Yields the line index of each single-line literal that may be too wide and has a space to wrap at."""
     for token in TOKEN.finditer(source):
         is_wrappable = token[0].startswith('"') and "\n" not in token[0] and " " in token[0]
-        if is_wrappable and end_column(token) >= RUSTFMT_WIDTH:
+        if is_wrappable and (end_column(token) >= RUSTFMT_WIDTH or len(token[0]) >= LONG_LITERAL):
             yield source.count("\n", 0, token.start()), token
 
 

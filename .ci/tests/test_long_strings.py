@@ -21,6 +21,9 @@ class LongStringsTest(unittest.TestCase):
     def test_string_that_switches_rustfmt_off_is_reported(self) -> None:
         self.assertIn("lib.rs:2: ", self.check(f'    list.push(Item::new(1,   "{WORDS}")).len();'))
 
+    def test_string_at_the_left_margin_and_after_a_quote_in_a_comment_is_reported(self) -> None:
+        self.assertIn("lib.rs:4: ", self.check(f'    /* 3.5" */\n    list.push(Item::new(\n"{WORDS[:95]}")).len();'))
+
     def test_very_wide_string_is_reported_although_rustfmt_copes(self) -> None:
         self.assertIn("lib.rs:3: ", self.check(f'    println!(\n        "{WORDS * 2}"\n    );'))
 

@@ -105,8 +105,10 @@ impl Run<'_> {
                     {
                         let name = step.machine.as_deref().unwrap_or_default();
                         return Err(Failure::failed(format!(
-"apply stopped: {name} received config generation {newest} after the plan was shown"
-)).with_next_step("run machinectl apply again to review the new plan"));
+                            "apply stopped: {name} received config generation {newest} after the \
+                             plan was shown"
+                        ))
+                        .with_next_step("run machinectl apply again to review the new plan"));
                     }
                 }
                 self.admit(step, &plan, confirmed.as_ref())?;

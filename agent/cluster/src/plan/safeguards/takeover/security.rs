@@ -109,10 +109,15 @@ impl ServerPair<'_> {
         let disabled = self.old_values("disable-admission-plugins");
         for plugin in self.new_values("disable-admission-plugins", "") {
             if !disabled.contains(&plugin) {
-                found.push(blocker(BlockerKind::TakeoverSecurity,
-format!("the API server does not disable the admission plugin {plugin}, but a new API server would"),
-"remove the plugin from disable-admission-plugins in cluster.apiServer.extraArgs until the takeover is finished",
-));
+                found.push(blocker(
+                    BlockerKind::TakeoverSecurity,
+                    format!(
+                        "the API server does not disable the admission plugin {plugin}, but a new \
+                         API server would"
+                    ),
+                    "remove the plugin from disable-admission-plugins in \
+                     cluster.apiServer.extraArgs until the takeover is finished",
+                ));
             }
         }
         found
