@@ -39,11 +39,3 @@ pub struct Goal {
     /// The name and level of each extension file.
     pub extension_files: Vec<(String, String)>,
 }
-
-impl Goal {
-    /// Whether the operator replaces machines and requests no bootstrap. Without a running cluster,
-    /// that prepares the machines for the restore of a backup.
-    pub(super) fn prepares_restore(&self) -> bool {
-        !self.bootstrap && !self.replace.is_empty()
-    }
-}

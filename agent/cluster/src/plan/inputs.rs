@@ -94,6 +94,27 @@ impl<'a> Inputs<'a> {
                 .any(|update| may_have_change(machine, update))
     }
 
+    /// Whether the operator prepares machines for the restore of a backup, with `--replace` and
+    /// without `--bootstrap`. A cluster without workers looks new when its control planes have lost
+    /// their disks, so the operator must then name every machine that gets secrets.
+    pub(super) fn prepares_restore(&self) -> bool {
+        let goal = self.goal;
+        let is_lost = match self.state {
+            ClusterState::Lost => true,
+            ClusterState::New => {
+                self.selected_present()
+                    .all(|machine| goal.replace.contains(&machine.name))
+                    && self
+                        .survey
+                        .machines
+                        .iter()
+                        .all(|machine| is_bootstrapped(machine) == Some(false))
+            }
+            ClusterState::Running | ClusterState::Unknown => false,
+        };
+        is_lost && !goal.bootstrap && !goal.replace.is_empty()
+    }
+
     /// Returns a selected worker that has joined the cluster, but whose state is unknown.
     pub(super) fn lost_worker(&self) -> Option<&'a SurveyedMachine> {
         self.selected_present().find(|machine| {

@@ -216,7 +216,7 @@ impl Builder<'_> {
             survey,
             state,
         } = self.inputs;
-        if state != ClusterState::New || goal.selected.is_some() || goal.prepares_restore() {
+        if state != ClusterState::New || goal.selected.is_some() || self.inputs.prepares_restore() {
             return;
         }
         // Dedicated etcd machines are bootstrapped separately, before Kubernetes.

@@ -11,8 +11,7 @@ impl Review<'_> {
     pub(super) fn check_bootstrap(&self, found: &mut Findings) {
         let goal = self.inputs.goal;
         match self.inputs.state {
-            // A cluster without workers looks new when its control planes have lost their disks.
-            ClusterState::New | ClusterState::Lost if goal.prepares_restore() => {
+            _ if self.inputs.prepares_restore() => {
                 let warning =
                     "the cluster has lost its data; restore a backup with machinectl etcd recover";
                 found.warn(warning.to_owned());

@@ -217,4 +217,6 @@ fn only_machine_of_a_cluster_is_enrolled_for_a_restore_without_a_bootstrap() {
     assert!(world.plan().warnings[0].contains("etcd recover"));
     world.enrol("c1");
     assert_eq!(world.steps(), "");
+    world.add("c2");
+    assert_eq!(world.blockers(), [BlockerKind::NeedsBootstrap]);
 }
