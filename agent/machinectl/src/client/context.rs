@@ -37,6 +37,10 @@ pub struct Context {
     /// The cluster file that supersedes `nodes`.
     #[serde(skip)]
     pub source: Option<ContextSource>,
+    /// The machines that the cluster file removes or no longer lists. They may still run, because
+    /// the file may be outdated or not applied yet.
+    #[serde(skip)]
+    pub former_nodes: Vec<ContextNode>,
 }
 
 // Serializes the key in plain text. This is only used for the contexts file, which has mode 0600.
@@ -161,8 +165,8 @@ impl Contexts {
         let text = serde_saphyr::to_string(&file).map_err(|error| {
             Failure::failed(format!("cannot serialize the contexts file: {error}"))
         })?;
-        source::save(&self.path, &self.contexts)?;
-        files::write_atomically(&self.path, text.as_bytes(), FilePermissions::Owner)
+        files::write_atomically(&self.path, text.as_bytes(), FilePermissions::Owner)?;
+        source::save(&self.path, &self.contexts)
     }
 
     /// Returns the path of the contexts file.
@@ -295,6 +299,7 @@ mod tests {
                 address: "10.0.0.1:50000".into(),
             }],
             source: None,
+            former_nodes: Vec::new(),
             ca: ca.into(),
             certificate: "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----\n".into(),
             key: Secret::new(

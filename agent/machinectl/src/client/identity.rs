@@ -112,6 +112,7 @@ pub fn new_context_with_client_cert(
         .map_err(|error| Failure::failed(format!("cannot issue a client certificate: {error}")))?;
     Ok(Context {
         source: None,
+        former_nodes: Vec::new(),
         name: name.to_owned(),
         nodes,
         ca: ca.certificate_pem().to_owned(),

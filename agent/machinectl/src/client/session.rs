@@ -113,16 +113,21 @@ impl Session {
         target::resolve_targets(&[], &self.context.nodes).unwrap_or_default()
     }
 
+    /// Returns the context's machines, and those that have left its cluster file.
+    pub fn known_nodes(&self) -> Vec<ContextNode> {
+        [self.context.nodes.as_slice(), &self.context.former_nodes].concat()
+    }
+
     /// Returns the machines selected with `-n` for a disruptive command, which must not default to
     /// the whole cluster.
     pub fn require_explicit_targets(&self, verb: &str) -> Result<Vec<Target>, Failure> {
-        target::resolve_explicit_targets(&self.node_args, &self.context.nodes, verb)
+        target::resolve_explicit_targets(&self.node_args, &self.known_nodes(), verb)
     }
 
     /// Returns the single selected machine, or an error if the selection is not exactly one
     /// machine.
     pub fn single_target(&self, verb: &str) -> Result<Target, Failure> {
-        target::resolve_single_target(&self.node_args, &self.context.nodes, verb)
+        target::resolve_single_target(&self.node_args, &self.known_nodes(), verb)
     }
 
     /// Returns the `-n` value that selects this machine, for use in suggested commands.

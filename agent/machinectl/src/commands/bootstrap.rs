@@ -70,15 +70,11 @@ async fn find_bootstrapped_peer(
     if already_bootstrapped {
         return None;
     }
-    let others = session.context.nodes.iter();
-    let others = others.filter(|node| node.name != target.label());
+    let nodes = &session.known_nodes();
+    let others = nodes.iter().filter(|node| node.name != target.label());
     let queries = others.map(|node| async {
-        let other = target::resolve_single_target(
-            std::slice::from_ref(&node.name),
-            &session.context.nodes,
-            "",
-        )
-        .ok()?;
+        let other =
+            target::resolve_single_target(std::slice::from_ref(&node.name), nodes, "").ok()?;
         let query = async { query_bootstrap_state(&session.connect(&other).await.ok()?).await };
         let (peer_role, bootstrapped) = tokio::time::timeout(PEER_TIMEOUT, query).await.ok()??;
         // Only machines of the same role conflict: with dedicated etcd machines, etcd is

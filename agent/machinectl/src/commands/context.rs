@@ -133,6 +133,7 @@ fn build_context(
     };
     let context = Context {
         source: None,
+        former_nodes: Vec::new(),
         name: args.name.clone(),
         nodes,
         ca: files::read_text(ca)?,

@@ -40,13 +40,13 @@ fn commands_contact_the_machines_that_the_file_lists_now() {
     for name in ["key", "secrets.age", "patches/all.yaml"] {
         std::fs::remove_file(repo.path(name)).unwrap();
     }
-    let (out, err) = repo.run("version", 0);
+    let (out, err) = repo.run("status", 0);
     assert!(out.contains("cp2") && !out.contains("cp1"), "{out}{err}");
     assert_eq!(repo.nodes(), ("cp2 w1".to_owned(), String::new()));
 
     repo.edit("{role: worker,", "{role: worker, state: removed,");
     assert_eq!(repo.nodes().0, "cp2");
-    assert!(repo.run("version -n w1", 0).0.contains("w1"));
+    assert!(repo.run("status -n w1", 0).0.contains("w1"));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn contexts_file_stays_readable_for_earlier_releases() {
     let fields: Vec<_> = file["contexts"][0].as_object().unwrap().keys().collect();
     assert_eq!(fields, ["name", "nodes", "ca", "certificate", "key"]);
 
-    std::fs::write(path.with_extension("sources.json"), "{").unwrap();
+    std::fs::write(path.with_added_extension("sources.json"), "{").unwrap();
     let (nodes, err) = repo.nodes();
     assert!(nodes == "cp1 w1" && err.contains("sources.json"), "{err}");
 }
@@ -121,4 +121,63 @@ fn config_changes_warn_only_on_a_machine_that_apply_manages() {
     machine.config_author.lock().unwrap().clear();
     repo.run("context add home -f cluster.yaml", 0);
     assert_eq!(warns(), [true; 2]);
+}
+
+#[test]
+fn disruptive_command_needs_a_name_although_the_file_now_has_one_machine() {
+    for new in [
+        "  w1: {role: worker, address: 192.0.2.21, state: removed}\n",
+        "",
+    ] {
+        let repo = Repository::new();
+        repo.serve("cp1", "192.0.2.11", FakeMode::Configured);
+        repo.run("context add home -f cluster.yaml", 0);
+        repo.edit("  w1: {role: worker, address: 192.0.2.21}\n", new);
+        for args in ["reset --force --yes", "shutdown", "reboot", "bootstrap"] {
+            assert!(repo.run(args, 2).1.contains("-n NAME"), "{args}");
+        }
+    }
+}
+
+#[test]
+fn prometheus_files_list_an_added_machine() {
+    let repo = Repository::new();
+    repo.run("context add home -f cluster.yaml", 0);
+    repo.replace_control_plane();
+    repo.run("gen prometheus --secrets secrets.age -o monitoring", 0);
+    let files = std::fs::read_dir(repo.path("monitoring")).unwrap();
+    let text: String = files
+        .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())
+        .collect();
+    assert!(text.contains("192.0.2.12") && !text.contains("192.0.2.11"));
+}
+
+#[test]
+fn nodes_that_an_earlier_release_has_saved_replace_the_file() {
+    let repo = Repository::new();
+    repo.run("context add home -f cluster.yaml", 0);
+    let name = ".config/machinectl/config.yaml";
+    let text = std::fs::read_to_string(repo.path(name)).unwrap();
+    repo.write(name, text.replace("name: w1", "name: w9"));
+    let (nodes, err) = repo.nodes();
+    assert!(
+        nodes == "cp1 w9" && err.contains("no longer follows"),
+        "{err}"
+    );
+}
+
+#[test]
+fn context_follows_a_symbolic_link_to_the_next_checkout() {
+    let repo = Repository::new();
+    let link = repo.path("current");
+    std::os::unix::fs::symlink(repo.dir.path(), &link).unwrap();
+    let mut add = at_home(repo.dir.path());
+    add.env("PWD", &link)
+        .env("MACHINECTL_IDENTITY", "key")
+        .args(["context", "add", "home", "-f", "cluster.yaml"]);
+    assert_eq!(run_and_capture(&mut add).0, 0);
+    std::fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink("patches", &link).unwrap();
+    repo.write("patches/cluster.yaml", CLUSTER.replace("w1", "w2"));
+    assert_eq!(repo.nodes().0, "cp1 w2");
 }

@@ -3,10 +3,10 @@
 //! The paths are stored beside the contexts file, because earlier releases refuse a contexts file
 //! that has an unknown field.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use machine_cluster::file::{ClusterDefinition, MachineState};
+use machine_cluster::file::ClusterDefinition;
 use machine_pki::certificate_fingerprint;
 use serde::{Deserialize, Serialize};
 
@@ -24,23 +24,24 @@ pub struct ContextSource {
     cluster: String,
 }
 
+/// A source, with the CA and the nodes of its context, which an earlier release may have changed since.
 #[derive(Serialize, Deserialize)]
 struct StoredSource {
     #[serde(flatten)]
     source: ContextSource,
-    /// The fingerprint of the context's CA. An earlier release may have given the context's name to
-    /// another cluster.
+    /// The CA's fingerprint.
     ca: Option<String>,
+    nodes: Vec<ContextNode>,
 }
 
 impl ContextSource {
     /// Returns `None` if the file cannot be read again, as with standard input or a pipe.
     pub fn new(path: &Path, cluster: &str) -> Option<Self> {
-        let is_stream = path == Path::new("-")
-            || path.starts_with("/dev/fd")
-            || path == Path::new("/dev/stdin");
+        let is_stream = ["-", "/dev/stdin", "/dev/fd", "/proc"]
+            .iter()
+            .any(|start| path.starts_with(start));
         // Symbolic links stay unresolved, because tools such as git-sync move their targets.
-        let path = std::path::absolute(path).ok()?;
+        let path = std::path::absolute(shell_directory().unwrap_or_default().join(path)).ok()?;
         let is_usable = !is_stream && path.is_file() && path.to_str().is_some();
         is_usable.then(|| Self {
             path,
@@ -71,16 +72,25 @@ impl ContextSource {
     }
 }
 
+/// Returns the current directory with the symbolic links through which the user has entered it.
+fn shell_directory() -> Option<PathBuf> {
+    let directory = PathBuf::from(std::env::var_os("PWD")?);
+    (directory.canonicalize().ok()? == std::env::current_dir().ok()?).then_some(directory)
+}
+
 impl Context {
     /// Takes the nodes from the context's cluster file, if there is one. A machine that has left the
-    /// file is kept only if it is in `named`. If the file is unusable, warns and changes nothing.
+    /// file becomes a former node, unless it is in `named`. If the file is unusable, only warns.
     #[must_use]
     pub fn with_current_nodes(mut self, named: &[String]) -> Self {
         let Some(source) = &self.source else {
             return self;
         };
         match source.read() {
-            Ok(definition) => self.nodes = current_nodes(&definition, &self.nodes, named),
+            Ok(definition) => {
+                (self.nodes, self.former_nodes) =
+                    current_and_former(&definition, &self.nodes, named)
+            }
             Err(why) => crate::tell!(
                 "warning: context {} may list outdated machines, because it cannot use {}: {why}\n  next: {}",
                 self.name,
@@ -95,26 +105,36 @@ impl Context {
     }
 }
 
-fn current_nodes(
+fn current_and_former(
     definition: &ClusterDefinition,
     saved: &[ContextNode],
     named: &[String],
-) -> Vec<ContextNode> {
-    let machines = definition.machines.iter();
-    let mut nodes: Vec<_> = machines
-        .filter(|machine| machine.state == MachineState::Present || named.contains(&machine.name))
+) -> (Vec<ContextNode>, Vec<ContextNode>) {
+    let mut all: Vec<_> = definition
+        .machines
+        .iter()
         .filter_map(|machine| Some(target_of(machine)?.to_context_node()))
         .collect();
-    for node in saved.iter().filter(|node| named.contains(&node.name)) {
-        if nodes.iter().all(|other| other.name != node.name) {
-            nodes.push(node.clone());
-        }
-    }
-    nodes
+    let in_file: BTreeSet<_> = all.iter().map(|node| node.name.clone()).collect();
+    all.extend(
+        saved
+            .iter()
+            .filter(|node| !in_file.contains(&node.name))
+            .cloned(),
+    );
+    let present: BTreeSet<_> = definition
+        .present_machines()
+        .map(|machine| &machine.name)
+        .collect();
+    all.into_iter()
+        .partition(|node| present.contains(&node.name) || named.contains(&node.name))
 }
 
 fn sources_path(contexts_file: &Path) -> PathBuf {
-    contexts_file.with_extension("sources.json")
+    let path = contexts_file
+        .canonicalize()
+        .unwrap_or_else(|_| contexts_file.to_owned());
+    path.with_added_extension("sources.json")
 }
 
 /// Gives the contexts their stored sources. An unreadable list must not lock the user out.
@@ -134,10 +154,23 @@ pub(super) fn load(contexts_file: &Path, contexts: &mut [Context]) {
         return;
     };
     for context in contexts {
-        let own = stored
-            .remove(&context.name)
-            .filter(|own| own.ca == certificate_fingerprint(&context.ca));
-        context.source = own.map(|own| own.source);
+        let Some(own) = stored.remove(&context.name) else {
+            continue;
+        };
+        if own.ca == certificate_fingerprint(&context.ca) && own.nodes == context.nodes {
+            context.source = Some(own.source);
+        } else {
+            let add = crate::command!(
+                "machinectl context add {} -f {}",
+                context.name,
+                own.source.path.display()
+            );
+            crate::tell!(
+                "warning: context {} no longer follows its cluster file, because another program \
+                 has changed the context; to follow the file again, run {add}",
+                context.name
+            );
+        }
     }
 }
 
@@ -145,7 +178,8 @@ pub(super) fn save(contexts_file: &Path, contexts: &[Context]) -> Result<(), Fai
     let entry = |context: &Context| {
         let source = context.source.clone()?;
         let ca = certificate_fingerprint(&context.ca);
-        Some((context.name.clone(), StoredSource { source, ca }))
+        let nodes = context.nodes.clone();
+        Some((context.name.clone(), StoredSource { source, ca, nodes }))
     };
     let stored: BTreeMap<_, _> = contexts.iter().filter_map(entry).collect();
     let path = sources_path(contexts_file);

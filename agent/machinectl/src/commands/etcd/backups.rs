@@ -10,7 +10,7 @@ use crate::args::{BackupsArgs, BackupsCommand};
 use crate::client::connection::ApiConnection;
 use crate::client::fleet;
 use crate::client::session::{GlobalArgs, Session};
-use crate::client::target::Target;
+use crate::client::target::{self, Target};
 use crate::failure::Failure;
 use crate::files::{self, AtomicFile};
 use crate::operations::etcd_snapshot::receive_snapshot;
@@ -110,7 +110,8 @@ pub(super) async fn find_machine_with_backup(
 ) -> Result<(ApiConnection, EtcdBackupInfo), Failure> {
     let mut searched = Vec::new();
     let mut first_failure = None;
-    for target in session.targets()?.into_iter().chain(session.all_targets()) {
+    let known = target::resolve_targets(&[], &session.known_nodes()).unwrap_or_default();
+    for target in session.targets()?.into_iter().chain(known) {
         if searched.contains(&target) {
             continue;
         }

@@ -145,7 +145,7 @@ fn outline_of_existing(
     let contexts = contexts.iter().flat_map(|contexts| contexts.all());
     let nodes = contexts
         .filter(|context| context.name == context_name)
-        .flat_map(|one| &one.nodes);
+        .flat_map(|one| one.clone().with_current_nodes(&[]).nodes);
     known.extend(nodes.filter_map(|node| format!("{}={}", node.name, node.address).parse().ok()));
     let machine = |document: &ConfigDocument| {
         let (name, config) = (document.hostname(), &document.bundle.config);

@@ -28,6 +28,17 @@ impl UnsavedContexts {
         let previous = all.find(&args.name).cloned();
         let previous =
             previous.filter(|c| c.ca.trim() == secrets.machine_ca.issuing_certificate.trim());
+        let previous = previous.map(|context| context.with_current_nodes(&[]));
+        if let Some(source) = previous
+            .as_ref()
+            .and_then(|context| context.source.as_ref())
+        {
+            crate::tell!(
+                "warning: context {} gets a fixed list of machines, and no longer follows {}",
+                args.name,
+                source.path.display()
+            );
+        }
         // Keep the machines that are already in the context.
         for node in previous.iter().flat_map(|c| &c.nodes) {
             if nodes.iter().all(|new| new.name != node.name) {

@@ -22,8 +22,9 @@ pub(super) fn run(common: &GlobalArgs, args: &GenPrometheusArgs) -> Result<(), F
         let contexts = session::load_contexts()?;
         contexts
             .requested_or_current(session::requested_context(common))?
-            .nodes
             .clone()
+            .with_current_nodes(&[])
+            .nodes
     } else {
         crate::client::target::parse_nodes(&common.node)?
     };
