@@ -60,6 +60,8 @@ fn unusable_file_gives_a_warning_and_the_saved_nodes() {
     };
     repo.edit("name: home", "name: staging");
     expect("describes the cluster staging");
+    repo.edit("192.0.2.21", "192.0.2.21/24");
+    expect("machinectl validate");
     repo.edit("machines:", "<<<<<<< HEAD\nmachines:");
     expect("machinectl validate");
     std::fs::remove_file(repo.path("cluster.yaml")).unwrap();

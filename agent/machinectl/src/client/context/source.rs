@@ -15,6 +15,9 @@ use crate::client::target::{ContextNode, target_of};
 use crate::failure::Failure;
 use crate::files::{self, FilePermissions};
 
+/// Names no complete command, whose defaults would give a reader's context the admin role.
+const ADD_AGAIN: &str = "add the context again with -f FILE, and the same role and lifetime";
+
 /// The cluster file that lists a context's machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContextSource {
@@ -55,13 +58,17 @@ impl ContextSource {
         }
         let bytes =
             files::read_up_to_config_limit(&self.path).map_err(|failure| failure.message)?;
-        let definition =
-            ClusterDefinition::parse_without_includes(&self.path, &bytes).map_err(|_| {
-                crate::command!(
-                    "the file is invalid (see machinectl validate {})",
-                    self.path.display()
-                )
-            })?;
+        let has_valid_addresses = |definition: &ClusterDefinition| {
+            let mut machines = definition.machines.iter();
+            machines.all(|machine| machine.address.is_none() || target_of(machine).is_some())
+        };
+        let definition = ClusterDefinition::parse_without_includes(&self.path, &bytes).ok();
+        let definition = definition.filter(has_valid_addresses).ok_or_else(|| {
+            crate::command!(
+                "the file is invalid (see machinectl validate {})",
+                self.path.display()
+            )
+        })?;
         if definition.name != self.cluster {
             return Err(format!(
                 "the file now describes the cluster {}",
@@ -92,13 +99,10 @@ impl Context {
                     current_and_former(&definition, &self.nodes, named)
             }
             Err(why) => crate::tell!(
-                "warning: context {} may list outdated machines, because it cannot use {}: {why}\n  next: {}",
+                "warning: context {} may list outdated machines, because it cannot use {}: \
+                 {why}\n  next: restore the file, or {ADD_AGAIN}",
                 self.name,
-                source.path.display(),
-                crate::command!(
-                    "restore the file, or run machinectl context add {} -f FILE",
-                    self.name
-                )
+                source.path.display()
             ),
         }
         self
@@ -148,7 +152,7 @@ pub(super) fn load(contexts_file: &Path, contexts: &mut [Context]) {
         .and_then(|text| serde_json::from_str::<BTreeMap<String, StoredSource>>(&text).ok());
     let Some(mut stored) = stored else {
         crate::tell!(
-            "warning: cannot read {}, so no context follows its cluster file; run machinectl context add NAME -f FILE again",
+            "warning: cannot read {}, so no context follows its cluster file; {ADD_AGAIN}",
             path.display()
         );
         return;
@@ -160,15 +164,11 @@ pub(super) fn load(contexts_file: &Path, contexts: &mut [Context]) {
         if own.ca == certificate_fingerprint(&context.ca) && own.nodes == context.nodes {
             context.source = Some(own.source);
         } else {
-            let add = crate::command!(
-                "machinectl context add {} -f {}",
+            crate::tell!(
+                "warning: context {} no longer follows {}, because another program has changed \
+                 the context; to follow the file again, {ADD_AGAIN}",
                 context.name,
                 own.source.path.display()
-            );
-            crate::tell!(
-                "warning: context {} no longer follows its cluster file, because another program \
-                 has changed the context; to follow the file again, run {add}",
-                context.name
             );
         }
     }
