@@ -180,9 +180,11 @@ const WORKER_SECRETS_HINT: &str =
 
 fn forbidden_for_role(role: Role) -> ValueError {
     match role {
-        Role::Etcd => ValueError::new("a machine of role etcd must not have this secret").with_hint(
-            "machinectl gen config generates the subset of the secrets that an etcd machine needs",
-        ),
+        Role::Etcd => ValueError::new("a machine of role etcd must not have this secret")
+            .with_hint(
+                "machinectl gen config generates the subset of the secrets that an etcd machine \
+                 needs",
+            ),
         Role::Worker | Role::ControlPlane => {
             ValueError::new("a worker must not have this secret").with_hint(WORKER_SECRETS_HINT)
         }

@@ -112,11 +112,14 @@ fn parse_path(requested: &str) -> Result<PathBuf, DiagnosticError> {
     };
     let relative = Path::new(requested).strip_prefix("/").ok().filter(is_plain);
     let relative = relative.filter(|_| requested.len() <= MAX_PATH_BYTES);
-    relative.map(|path| path.components().collect()).ok_or_else(|| {
-        DiagnosticError::InvalidRequest(format!(
-            "the path must be absolute, contain no \"..\" and have at most {MAX_PATH_BYTES} bytes"
-        ))
-    })
+    relative
+        .map(|path| path.components().collect())
+        .ok_or_else(|| {
+            DiagnosticError::InvalidRequest(format!(
+                "the path must be absolute, contain no \"..\" and have at most {MAX_PATH_BYTES} \
+                 bytes"
+            ))
+        })
 }
 
 /// Returns the path without links. A link may lead only to another allowed path, except for the
