@@ -37,7 +37,10 @@ pub enum DeregisterError {
     Timeout,
     #[error("refusing to delete the Node: Node {name} is not marked as reset by this operation")]
     NotMarked { name: String },
-    #[error("refusing to delete the Node: Node {name} is Ready, so its machine still runs")]
+    #[error(
+        "refusing to delete the Node: Node {name} is Ready, so its machine still runs, or \
+         stopped less than a minute ago"
+    )]
     StillReady { name: String },
 }
 

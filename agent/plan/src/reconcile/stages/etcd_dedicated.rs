@@ -58,7 +58,8 @@ pub(super) fn no_cluster_found_verdict(ctx: &StageContext<'_>) -> Verdict {
             "no cluster is responding at the endpoint {}: {WAITING_FOR_BOOTSTRAP}, or for a control plane to respond there",
             ctx.desired.control_plane_endpoint()
         ),
-        "if this is a new cluster, run machinectl bootstrap on exactly one control plane",
+        "if this is a new cluster, run machinectl bootstrap on exactly one control plane; if the \
+         cluster has lost its data, run machinectl etcd recover instead",
     )
 }
 
@@ -85,7 +86,8 @@ pub(super) fn no_etcd_peer_verdict(ctx: &StageContext<'_>) -> Verdict {
             format!(
                 "no etcd member listed in cluster.etcd.members is responding: {WAITING_FOR_BOOTSTRAP}, or for a member to respond{why}"
             ),
-            "run machinectl bootstrap on exactly one machine of role etcd",
+            "run machinectl bootstrap on exactly one machine of role etcd; if the cluster has lost \
+             its data, run machinectl etcd recover instead",
         )
     }
 }

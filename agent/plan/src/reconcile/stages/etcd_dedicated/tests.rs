@@ -41,7 +41,7 @@ fn with_external_etcd_only_the_first_api_server_waits_for_bootstrap() {
     assert!(
         next_step
             .unwrap()
-            .starts_with("if this is a new cluster, run machinectl bootstrap")
+            .ends_with("run machinectl etcd recover instead")
     );
     let mut endpoint_up = ObservedState::default();
     endpoint_up.kube.endpoint = Probe::Seen(());
