@@ -90,6 +90,11 @@ fn read_on(cluster: &mut Cluster, name: &str, path: &str) -> anyhow::Result<Stri
 fn replace_disk(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
     cluster.cut_power(name)?;
     cluster.node(name)?.wipe_disk()?;
+    boot_blank_machine(cluster, name)
+}
+
+/// Powers a machine on, and waits until the machine accepts a config.
+fn boot_blank_machine(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
     cluster.power_on(&[name])?;
     cluster
         .node(name)?
@@ -232,7 +237,7 @@ fn machines_are_added_replaced_and_removed_only_as_the_file_and_flags_allow() ->
         cluster.home().join("w2/console.log"),
         repo.path("../w2.log"),
     )?;
-    cluster.power_on(&["w2"])?;
+    boot_blank_machine(&mut cluster, "w2")?;
     repo.expect("apply --yes --consoles ..", 0, 300)?;
     ensure_ready(&mut cluster, "cp1 cp2 cp3 w1 w2")?;
 
@@ -263,7 +268,7 @@ fn machines_are_added_replaced_and_removed_only_as_the_file_and_flags_allow() ->
         &repo.expect("apply --yes --wait-for-machines 1s", 4, 120)?,
         "nothing was changed",
     )?;
-    cluster.power_on(&["cp4"])?;
+    boot_blank_machine(&mut cluster, "cp4")?;
     repo.edit(
         "address: 192.0.2.13}",
         "address: 192.0.2.13, state: gone}\n  cp4: {role: controlplane, address: 192.0.2.14}",
