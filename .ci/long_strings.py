@@ -2,7 +2,7 @@
 """Reports the Rust string literals that must be wrapped with a backslash at the end of a line.
 
 If a literal does not fit its line, rustfmt may leave the whole enclosing expression unformatted, and still exit
-with 0. To find such a literal, this script indents its line wrongly and checks whether rustfmt corrects that.
+with 0. To find such a literal, this script puts a tab before it and checks whether rustfmt removes the tab.
 Run the script from the repository's root, on formatted code.
 """
 
@@ -18,7 +18,10 @@ RUSTFMT_WIDTH = 100
 MAX_WIDTH = 140
 # A literal of this length fits at the left margin, but may not fit with its correct indentation.
 LONG_LITERAL = 70
-TOKEN = re.compile(r"""//[^\n]* | /\*.*?\*/ | \b[bc]?r(\#*)".*?"\1 | '(?:\\.|[^'\\])' | "(?:\\.|[^"\\])*" """, re.VERBOSE | re.DOTALL)
+TOKEN = re.compile(
+    r"""//[^\n]* | /\*.*?\*/ | \b[bc]?r(\#*)".*?"\1 | '(?:\\.|[^'\\])' | (?:\b[bc])?"(?:\\.|[^"\\])*" """,
+    re.VERBOSE | re.DOTALL,
+)
 
 
 def end_column(token: re.Match[str]) -> int:
@@ -33,27 +36,25 @@ def overlong_literals(source: str) -> Iterator[tuple[int, re.Match[str]]]:
             yield source.count("\n", 0, token.start()), token
 
 
-def skipped_lines(source: str, indexes: set[int]) -> set[int]:
-    """Returns those of the lines whose indentation rustfmt does not correct."""
-    lines = [" " * (index in indexes) + line for index, line in enumerate(source.split("\n"))]
+def skipped_lines(source: str, literals: list[tuple[int, re.Match[str]]], *, shorten: bool) -> set[int]:
+    """Puts a tab before each literal, and returns the lines in which rustfmt leaves that tab."""
+    for index, token in reversed(literals):
+        text = f'"{index}"' if shorten else token[0]
+        source = f"{source[: token.start()]}\t{text}{source[token.end() :]}"
     command = ["rustfmt", "--edition", "2024"]
-    result = subprocess.run(command, input="\n".join(lines), stdout=subprocess.PIPE, text=True, check=True)
-    formatted = set(result.stdout.split("\n"))
-    return {index for index in indexes if lines[index] in formatted}
+    result = subprocess.run(command, input=source, stdout=subprocess.PIPE, text=True, check=True)
+    return {index for index, token in literals if (f'\t"{index}"' if shorten else f"\t{token[0]}") in result.stdout}
 
 
 def literals_to_wrap(source: str) -> list[tuple[int, re.Match[str]]]:
     literals = list(overlong_literals(source))
     if not literals:
         return []
-    indexes = skipped_lines(source, {index for index, _ in literals})
+    indexes = skipped_lines(source, literals, shorten=False)
     indexes |= {index for index, token in literals if end_column(token) > MAX_WIDTH}
     if indexes:
         # The author formats macros such as json!, and items with #[rustfmt::skip], whatever their strings' length.
-        shortened = source
-        for index, token in reversed(literals):
-            shortened = f'{shortened[: token.start()]}"{index}"{shortened[token.end() :]}'
-        indexes -= skipped_lines(shortened, indexes)
+        indexes -= skipped_lines(source, literals, shorten=True)
     return [(index, token) for index, token in literals if index in indexes]
 
 
