@@ -98,7 +98,11 @@ fn released_chart_is_adopted_by_helm_and_left_alone() -> anyhow::Result<()> {
     repo.expect("apply --yes", 0, 300)?;
 
     let kubeconfig = cluster.home().join("kubeconfig");
-    repo.run_helm("upgrade --install demo ./demo -n apps --force-conflicts --set host=helm --set storeCA=false", &kubeconfig)?;
+    repo.run_helm(
+        "upgrade --install demo ./demo -n apps --force-conflicts --set host=helm --set \
+         storeCA=false",
+        &kubeconfig,
+    )?;
     repo.edit("host: first", "host: ignored")?;
     repo.expect("diff --exit-code", 0, 120)?;
     repo.edit("charts:", "x-charts:")?;

@@ -96,7 +96,11 @@ fn host_views_work_in_the_sandbox_on_a_full_disk_and_without_containerd() -> any
     operator.expect("logs etcd --tail 5", &["\"level\""])?;
     operator.expect("logs --pod default/filler --container main", &["started"])?;
     operator.expect("host network", &["4321/tcp", "default/filler"])?;
-    machine.sh("echo test >/sys/fs/ext4/$(basename $(realpath /dev/machined/etcd))/trigger_fs_error; sleep 5", 60)?;
+    machine.sh(
+        "echo test >/sys/fs/ext4/$(basename $(realpath /dev/machined/etcd))/trigger_fs_error; \
+         sleep 5",
+        60,
+    )?;
     let warnings = operator.json("disks")?["warnings"].to_string();
     ensure!(
         warnings.contains("/var/lib/etcd has recorded errors"),

@@ -184,7 +184,11 @@ impl TestMachine {
 
     /// Checks that the last shutdown unmounted the state partition, although it holds the merged images.
     fn ensure_state_was_clean(&mut self) -> anyhow::Result<()> {
-        self.ensure_prints("echo found $(journalctl -b | grep -c -e 'recovering journal' -e 'recovery complete') times", "found 0 times")
+        self.ensure_prints(
+            "echo found $(journalctl -b | grep -c -e 'recovering journal' -e 'recovery complete') \
+             times",
+            "found 0 times",
+        )
     }
 
     fn create_volume(&mut self) -> anyhow::Result<()> {
@@ -324,7 +328,13 @@ fn zfs_pool_survives_an_upgrade_and_a_rollback() -> anyhow::Result<()> {
     let test_dir = TestDir::new("extension-zfs")?;
     let mut machine = TestMachine::enrol(&test_dir, "zfs", false)?;
     machine.until_pools_are_imported()?;
-    machine.ensure_prints(&format!("zpool create -m /var/tank tank {DATA_DISK} && echo first >/var/tank/file && echo created-$?"), "created-0")?;
+    machine.ensure_prints(
+        &format!(
+            "zpool create -m /var/tank tank {DATA_DISK} && echo first >/var/tank/file && echo \
+             created-$?"
+        ),
+        "created-0",
+    )?;
     machine.machinectl(&["upgrade", &built("next/0.0.1.release")?])?;
     machine.until_pools_are_imported()?;
     machine.ensure_prints(
@@ -347,8 +357,12 @@ fn drivers_of_absent_gpus_load_as_far_as_the_missing_device() -> anyhow::Result<
     let test_dir = TestDir::new("extension-drivers")?;
     let mut machine = TestMachine::enrol(&test_dir, NAMES, false)?;
     machine.until_activated(NAMES)?;
-    machine.ensure_prints("echo $(ls -d /sys/module/amdgpu /sys/module/i915 /sys/module/xe | wc -l) $(systemctl is-active multipathd)", "3 \
-        active")?;
+    machine.ensure_prints(
+        "echo $(ls -d /sys/module/amdgpu /sys/module/i915 /sys/module/xe | wc -l) $(systemctl \
+         is-active multipathd)",
+        "3 \
+        active",
+    )?;
     machine.ensure_prints("modinfo -F signer nvidia", "owner")?;
     let status = machine.until_machinectl_prints(&["status"], "extension-failed")?;
     ensure!(

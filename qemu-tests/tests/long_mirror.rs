@@ -264,7 +264,11 @@ fn upgrade_reinstall_and_reset_cover_both_disks() -> anyhow::Result<()> {
     ensure!(!preview.contains("all data on"), "{preview}");
     machine.console("reset: done", 2 * BOOT_TIMEOUT)?;
     machine.console("machined: maintenance", 2 * BOOT_TIMEOUT)?;
-    machine.sh("! test -e /var/marker && ! test -e /var/lib/etcd/marker && test $(grep -c UU /proc/mdstat) = 2", 60)?;
+    machine.sh(
+        "! test -e /var/marker && ! test -e /var/lib/etcd/marker && test $(grep -c UU \
+         /proc/mdstat) = 2",
+        60,
+    )?;
     machine.cut_power();
     for disk in [&rig.first, &rig.second] {
         ensure!(

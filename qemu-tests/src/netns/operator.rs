@@ -303,7 +303,10 @@ impl Cluster {
 
 fn machinectl() -> anyhow::Result<String> {
     let path = std::env::var("MACHINECTL");
-    path.context("MACHINECTL must be set to the path of the machinectl under test: run the tests with `just`")
+    path.context(
+        "MACHINECTL must be set to the path of the machinectl under test: run the tests with \
+         `just`",
+    )
 }
 
 fn succeeded(output: CommandOutput, program: &str, args: &[&str]) -> anyhow::Result<String> {

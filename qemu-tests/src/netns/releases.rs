@@ -86,7 +86,11 @@ impl Cluster {
     /// Gives these machines A/B slots with version 1.0.0 running, and makes the configs trust the
     /// release key `owner`. Call this before powering them on.
     pub fn with_slots(&self, names: &[&str]) -> anyhow::Result<()> {
-        let key = self.shell("openssl genpkey -algorithm ed25519 -out owner.key && openssl pkey -in owner.key -pubout", &[])?;
+        let key = self.shell(
+            "openssl genpkey -algorithm ed25519 -out owner.key && openssl pkey -in owner.key \
+             -pubout",
+            &[],
+        )?;
         self.add_to_configs(
             "machine",
             &format!("  releaseKeys: [{}]\n", Value::from(key)),

@@ -29,8 +29,14 @@ impl ExistingData {
             "-n shop auth can-i create secrets --as system:serviceaccount:shop:app",
         )?;
         test.sh("kubectl -n shop create token app --duration 6h >../bound-token")?;
-        test.sh("kubectl -n shop get secret legacy-token -o jsonpath={.data.token} | base64 -d >../legacy-token")?;
-        test.sh("kubectl -n kube-system get cm coredns -o json | sed 's/cache 30/cache 17/' | kubectl replace --validate=false -f -")?;
+        test.sh(
+            "kubectl -n shop get secret legacy-token -o jsonpath={.data.token} | base64 -d \
+             >../legacy-token",
+        )?;
+        test.sh(
+            "kubectl -n kube-system get cm coredns -o json | sed 's/cache 30/cache 17/' | kubectl \
+             replace --validate=false -f -",
+        )?;
         check_api_servers(test, old_encryption)?;
         let objects = read_objects(test)?;
         ensure!(objects[COREFILE].to_string().contains("cache 17"));
@@ -101,7 +107,10 @@ fn check_api_servers(test: &mut Scenario, encryption: &str) -> anyhow::Result<()
     for name in &names {
         let kubectl = format!("kubectl {} -n shop", test.server_flag(name)?);
         let secret = format!("{name}-{}", jiff::Timestamp::now().as_millisecond());
-        test.sh(&format!("{kubectl} create secret generic {secret}; {kubectl} create token app --duration 6h >../{name}-token"))?;
+        test.sh(&format!(
+            "{kubectl} create secret generic {secret}; {kubectl} create token app --duration 6h \
+             >../{name}-token"
+        ))?;
         check_stored_prefix(test, &secret, encryption)?;
     }
     for name in names {
@@ -112,7 +121,10 @@ fn check_api_servers(test: &mut Scenario, encryption: &str) -> anyhow::Result<()
         let curl =
             "curl -fsS --noproxy '*' --cacert ../old/pki/ca.crt --oauth2-bearer $(cat $token)";
         // The value of the Secret is "before".
-        test.sh(&format!("for token in ../*-token; do echo $token >&2; {curl} {url}/before | grep YmVmb3Jl; done; {curl} {url}"))?;
+        test.sh(&format!(
+            "for token in ../*-token; do echo $token >&2; {curl} {url}/before | grep YmVmb3Jl; \
+             done; {curl} {url}"
+        ))?;
     }
     Ok(())
 }

@@ -324,7 +324,11 @@ fn unusable_keys_and_versions_are_refused() {
     assert!(problems(old.secrets_in_years(11)).contains("expired"));
     old.add_api_server_flags(&["--encryption-provider-config=/etc/kubernetes/enc.yaml"]);
     assert!(problems(old.secrets_in_years(0)).contains("enc.yaml: not found"));
-    old.add_file("enc.yaml", "kind: EncryptionConfiguration\nresources: [{resources: [secrets], providers: [{kms: {name: vault}}]}]\n");
+    old.add_file(
+        "enc.yaml",
+        "kind: EncryptionConfiguration\nresources: [{resources: [secrets], providers: [{kms: \
+         {name: vault}}]}]\n",
+    );
     assert!(problems(old.secrets_in_years(0)).contains("KMS"));
     old.files.remove("/etc/kubernetes/pki/etcd/ca.key");
     assert!(problems(old.secrets_in_years(0)).contains("etcd/ca.key"));

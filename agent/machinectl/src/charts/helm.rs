@@ -158,8 +158,11 @@ pub(super) fn withhold(error: &ValueError) -> ValueError {
     let position = position
         .map(|found| format!(" at {}", found.as_str()))
         .unwrap_or_default();
-    ValueError::new(format!("rendering failed{position}; the message is hidden because it may contain values from an encrypted file"))
-        .with_hint("to see the message, run helm template with the decrypted values")
+    ValueError::new(format!(
+        "rendering failed{position}; the message is hidden because it may contain values from an \
+         encrypted file"
+    ))
+    .with_hint("to see the message, run helm template with the decrypted values")
 }
 
 fn helm(subcommand: &str) -> Command {

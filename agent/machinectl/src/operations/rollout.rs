@@ -169,7 +169,11 @@ impl ControlPlaneClient {
                 match self.latest_rollout().await {
                     Ok(now) => rollout = now,
                     Err(failure) if failure.kind == FailureKind::Unreachable => {
-                        progress.print_if_changed("state", "no control plane is reachable to report the rollout's progress; retrying");
+                        progress.print_if_changed(
+                            "state",
+                            "no control plane is reachable to report the rollout's progress; \
+                             retrying",
+                        );
                         continue;
                     }
                     Err(failure) => return Err(failure),

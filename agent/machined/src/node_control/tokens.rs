@@ -23,7 +23,13 @@ impl RealNodeControl {
             why,
         };
         let entry = self.ledger.active_config();
-        let entry = entry.ok_or_else(|| fail("this machine has no config, so it has no Kubernetes API access to manage bootstrap tokens".to_owned()))?;
+        let entry = entry.ok_or_else(|| {
+            fail(
+                "this machine has no config, so it has no Kubernetes API access to manage \
+                 bootstrap tokens"
+                    .to_owned(),
+            )
+        })?;
         KubeApi::default()
             .client(&machine_node::kube::access::cluster_access(&entry))
             .map_err(|e| fail(e.to_string()))

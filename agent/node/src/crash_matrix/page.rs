@@ -483,7 +483,10 @@ const OPERATIONS: [(&str, &str, &[Test]); 20] = [
 
 fn page() -> String {
     let mut out = INTRODUCTION.to_owned();
-    out.push_str("\n| effect | object | killed before | during | after | power cut before | during | after | tests |\n");
+    out.push_str(
+        "\n| effect | object | killed before | during | after | power cut before | during | after \
+         | tests |\n",
+    );
     out.push_str("|---|---|---|---|---|---|---|---|---|\n");
     let mut arguments: Vec<&Argument> = Vec::new();
     for (kind, row) in rows() {
@@ -501,7 +504,10 @@ fn page() -> String {
         }
         let _ = writeln!(out, " {} |", format_test_names(&row.tests));
     }
-    out.push_str("\n## Operations and boot changes\n\n| operation | after a crash at any step | tests |\n|---|---|---|\n");
+    out.push_str(
+        "\n## Operations and boot changes\n\n| operation | after a crash at any step | tests \
+         |\n|---|---|---|\n",
+    );
     for (operation, holds, tests) in OPERATIONS {
         let _ = writeln!(
             out,

@@ -42,7 +42,13 @@ fn describe_ext4_errors(mount: &HostMount) -> Option<String> {
         .join(device.file_name()?)
         .join("errors_count");
     let count: u64 = std::fs::read_to_string(counter).ok()?.trim().parse().ok()?;
-    (count > 0).then(|| format!("the file system of {} has recorded errors ({count}), and may refuse writes; see machinectl dmesg", mount.path))
+    (count > 0).then(|| {
+        format!(
+            "the file system of {} has recorded errors ({count}), and may refuse writes; see \
+             machinectl dmesg",
+            mount.path
+        )
+    })
 }
 
 async fn sample_disks() -> anyhow::Result<Vec<HostDisk>> {

@@ -309,7 +309,11 @@ pub fn observe_encrypted_volumes() -> Vec<EncryptedVolumeStatus> {
 pub fn disk_key_failure() -> Option<String> {
     let mut report: KeyReport = read_runtime_file(REPORT_FILE)?;
     if report.tang_change_pending {
-        return Some("the volumes until the new network and Tang settings have been tested, which takes about a minute".to_owned());
+        return Some(
+            "the volumes until the new network and Tang settings have been tested, which takes \
+             about a minute"
+                .to_owned(),
+        );
     }
     let (volume, why) = report.errors.pop_last()?;
     Some(format!("the {volume} volume: {why}"))

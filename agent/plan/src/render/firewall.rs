@@ -226,7 +226,10 @@ fn write_releasing_vip_set(text: &mut String, v4: bool) {
 /// too, such as a socket that is bound to the node IP.
 fn write_masquerade_chain(text: &mut String, config: &MachineConfig) {
     let pods = config.pod_subnets();
-    text.push_str("    chain postrouting {\n        type nat hook postrouting priority srcnat; policy accept;\n");
+    text.push_str(
+        "    chain postrouting {\n        type nat hook postrouting priority srcnat; policy \
+         accept;\n",
+    );
     for v4 in [true, false] {
         if subnets_of_family(pods, v4).is_some() {
             let (ip, set) = (family_keyword(v4), TrafficSource::Pods.set_name(v4));

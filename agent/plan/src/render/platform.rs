@@ -74,7 +74,10 @@ pub(super) fn write_metadata_block(
     if !config.network().firewall.block_pod_metadata_access {
         return;
     }
-    text.push_str("\ntable inet machined {\n    chain metadata {\n        type filter hook forward priority filter; policy accept;\n");
+    text.push_str(
+        "\ntable inet machined {\n    chain metadata {\n        type filter hook forward priority \
+         filter; policy accept;\n",
+    );
     for endpoint in &platform.metadata_endpoints {
         let family = if endpoint.is_ipv4() { "ip" } else { "ip6" };
         let (address, port) = (endpoint.ip(), endpoint.port());

@@ -388,7 +388,10 @@ fn validated_text(
         let error = ValueError::new(
             "must be the text of the component's configuration file, as a YAML mapping",
         );
-        return Err(error.with_hint("write the file's YAML as a block after |, or embed it with machinectl gen config --set-file"));
+        return Err(error.with_hint(
+            "write the file's YAML as a block after |, or embed it with machinectl gen config \
+             --set-file",
+        ));
     }
     let get = |key| root.get(key).and_then(YamlNode::text).unwrap_or_default();
     let (api, kind) = (get("apiVersion"), get("kind"));

@@ -51,7 +51,11 @@ pub(in crate::rules) fn reject_embedded_image_conflicts(
             if !allows_embedded_image(config.get(ALLOWLIST_FIELD)) =>
         {
             let hint = format!("add {} to {ALLOWLIST_FIELD}", embedded_image_name());
-            ValueError::new("this image verification policy prevents all embedded control plane pods from starting").with_hint(hint)
+            ValueError::new(
+                "this image verification policy prevents all embedded control plane pods from \
+                 starting",
+            )
+            .with_hint(hint)
         }
         _ => return,
     };

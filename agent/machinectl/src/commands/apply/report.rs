@@ -140,7 +140,10 @@ pub(super) fn needs_reboot(machine: &SurveyedMachine) -> Vec<&str> {
             .iter()
             .any(|setting| setting.starts_with("machine.extensions"))
     {
-        all.push("machine.extensions: another build of an extension applies only after machinectl reboot");
+        all.push(
+            "machine.extensions: another build of an extension applies only after machinectl \
+             reboot",
+        );
     }
     all.sort();
     all.dedup();

@@ -45,7 +45,10 @@ fn commit_time(file: &Path, warnings: &mut Vec<String>) -> Option<Timestamp> {
     if let Err(why) = &seconds
         && directory.ancestors().any(|dir| dir.join(".git").exists())
     {
-        warnings.push(format!("cannot detect an outdated cluster file without --revision-time, because git failed: {why}"));
+        warnings.push(format!(
+            "cannot detect an outdated cluster file without --revision-time, because git failed: \
+             {why}"
+        ));
     }
     Timestamp::from_second(seconds.ok()?.trim().parse().ok()?).ok()
 }

@@ -63,17 +63,30 @@ impl RetireGoal<'_> {
     /// Returns whether any step is left. Refuses a machine that is or may be a machined machine.
     pub(crate) fn has_work(&self, inventory: &Inventory) -> Result<bool, Failure> {
         if inventory.is_name_reused(self.machine) {
-            return Err(self.refusal("the Node with this name runs machined, so the old machine has already been replaced")
-                .with_next_step("to remove a machined machine, set its state to removed in the \
-                    cluster file"));
+            return Err(self
+                .refusal(
+                    "the Node with this name runs machined, so the old machine has already been \
+                     replaced",
+                )
+                .with_next_step(
+                    "to remove a machined machine, set its state to removed in the \
+                    cluster file",
+                ));
         }
         if inventory.is_retired(self.machine) {
             return Ok(false);
         }
         if inventory.old_node(self.machine).is_none() {
-            return Err(self.refusal("it has an etcd member but no Node, so the member may belong to a new machine that is joining")
-                .with_next_step(command!("if the member is the old machine's, restart its kubelet to register the \
-                     Node; if the machine is dead, run: machinectl etcd remove-member {}", self.machine.name)));
+            return Err(self
+                .refusal(
+                    "it has an etcd member but no Node, so the member may belong to a new machine \
+                     that is joining",
+                )
+                .with_next_step(command!(
+                    "if the member is the old machine's, restart its kubelet to register the \
+                     Node; if the machine is dead, run: machinectl etcd remove-member {}",
+                    self.machine.name
+                )));
         }
         if !inventory.new_nodes().any(|node| node.control_plane) {
             return Err(self

@@ -30,7 +30,11 @@ impl MachineHandler {
     ) -> Option<String> {
         let (store, mut state) = (&self.parts.extensions, self.extension_state(system));
         if state.is_set_on_trial() && system.version_on_trial().is_none() {
-            return Some("the machine's extensions have not passed their health checks yet: retry in a few minutes".to_owned());
+            return Some(
+                "the machine's extensions have not passed their health checks yet: retry in a few \
+                 minutes"
+                    .to_owned(),
+            );
         }
         for mut build in coming.into_iter().map(build_from_proto) {
             build.requested_ms = Some(i64::MAX);

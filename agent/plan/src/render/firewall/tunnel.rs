@@ -60,7 +60,10 @@ pub(super) fn write_tunnel_chains(text: &mut String, config: &MachineConfig) {
 /// would keep that translation for as long as a UDP client keeps sending. A dropped first packet
 /// leaves no conntrack entry.
 fn write_source_check_chain(text: &mut String, config: &MachineConfig) {
-    text.push_str("    chain tunnel_source {\n        type filter hook postrouting priority srcnat + 1; policy accept;\n");
+    text.push_str(
+        "    chain tunnel_source {\n        type filter hook postrouting priority srcnat + 1; \
+         policy accept;\n",
+    );
     for range in config.pod_subnets() {
         let v4 = range.addr().is_ipv4();
         let (ip, pods) = (family_keyword(v4), TrafficSource::Pods.set_name(v4));

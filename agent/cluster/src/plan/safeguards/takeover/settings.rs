@@ -84,14 +84,21 @@ pub(super) fn warnings(takeover: &TakeoverSurvey) -> Vec<String> {
     {
         for component in [API_SERVER, CONTROLLER_MANAGER] {
             if !node.flags.contains_key(component) {
-                found.push(format!("{} has no mirror pod for {component}, so its flags were not compared with the cluster file", node.summary.name));
+                found.push(format!(
+                    "{} has no mirror pod for {component}, so its flags were not compared with \
+                     the cluster file",
+                    node.summary.name
+                ));
             }
         }
     }
     if !uses_cloud_provider(&takeover.settings.config)
         && takeover.old_nodes().any(|node| node.has_provider_id)
     {
-        found.push(format!("the old Nodes have provider IDs; if a cloud controller manager runs, {CLOUD_PROVIDER_HINT}"));
+        found.push(format!(
+            "the old Nodes have provider IDs; if a cloud controller manager runs, \
+             {CLOUD_PROVIDER_HINT}"
+        ));
     }
     if let Ok(LiveCluster {
         endpoint_error: Some(failure),

@@ -114,7 +114,10 @@ impl<'a> TangSlots<'a> {
             return Ok(());
         };
         self.recover(&binding).await?;
-        advertised.map(drop).context("this machine still uses a key that the server may have retired, so do not delete that key yet")
+        advertised.map(drop).context(
+            "this machine still uses a key that the server may have retired, so do not delete \
+             that key yet",
+        )
     }
 
     async fn recover(&mut self, binding: &TangBinding) -> anyhow::Result<()> {
