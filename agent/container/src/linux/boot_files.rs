@@ -53,6 +53,7 @@ pub struct BootFacts<'a> {
     /// The file name of the boot entry on trial.
     pub counted_entry: Option<&'a str>,
     pub was_wiped: bool,
+    /// Empty for a machine that shows an enrolment code.
     pub enrolment_bundle: &'a [u8],
 }
 
@@ -61,13 +62,15 @@ pub fn boot_files(machine: &MachineSpec, boot: &BootFacts<'_>) -> Vec<BootFile> 
     let enrolment = format!("{CREDENTIALS_DIR}/machined.enrolment");
     let mut files = vec![
         file(CMDLINE_FILE, format!("{}\n", boot.cmdline)),
-        file(enrolment, boot.enrolment_bundle),
         file(
             "run/systemd/network/85-container.network",
             network_unit(machine),
         ),
         efi_variable(BOOT_PARTITION_EFI_VARIABLE, &machine.uuid),
     ];
+    if !boot.enrolment_bundle.is_empty() {
+        files.push(file(enrolment, boot.enrolment_bundle));
+    }
     files.extend(boot.cmdline.split_whitespace().filter_map(credential_file));
     if let Some(name) = boot.counted_entry {
         let path = format!("/{ENTRIES_DIR}/{name}").replace('/', "\\");
