@@ -117,6 +117,15 @@ progress() {
     done
 }
 
+# vet WORK FLAG...: runs Go's vet on the package in this folder. `go vet` would also analyse each of the thousands of
+# dependencies, which takes as long as the build.
+vet() {
+    go list "${@:2}" -export -deps -json=ImportPath,Export,Dir,GoFiles . | jq --slurp --arg facts "$1/vet.out" '.[-1] as $own | {
+        ID: $own.ImportPath, ImportPath: $own.ImportPath, Compiler: "gc", Dir: $own.Dir, GoFiles: $own.GoFiles, VetxOutput: $facts,
+        ImportMap: (map({(.ImportPath): .ImportPath}) | add), PackageFile: (map({(.ImportPath): .Export}) | add)}' >"$1/vet.cfg"
+    go tool vet "$1/vet.cfg" >&2
+}
+
 build() { # build NAME PLACE
     local name=$1 work total link
     work=$(mktemp -d "$store/.build.XXXXXX")
@@ -138,6 +147,7 @@ build() { # build NAME PLACE
     log "$name $version: compiling $total packages"
     go build "${its[@]}" -v -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "${what[@]}" ${suite:+"$suite"} 2> >(progress "$total") </dev/null ||
         die "cannot build $name"
+    [ ! -e check_mode.go ] || vet "$work" "${its[@]}" || die "go vet reports a problem in image/components/$name"
     [ -z "$suite" ] || go test -c "${its[@]}" -vet=off -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "$suite" >&2 </dev/null ||
         die "cannot build the test suite $suite"
     for link in "${links[@]}"; do ln -s "${name%%-*}" "$work/out/$link"; done

@@ -12,6 +12,7 @@ import (
 
 func main() {
 	if filepath.Base(os.Args[0]) != "etcdutl" {
+		checkSettingsIfRequested(checkEtcd)
 		etcdmain.Main(os.Args)
 		return
 	}

@@ -20,6 +20,7 @@ func main() {
 	case "etcdutl":
 		utility()
 	default:
+		checkSettingsIfRequested(checkEtcd)
 		upgrade(os.Args[1:])
 		etcdmain.Main(os.Args)
 	}

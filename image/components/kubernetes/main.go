@@ -53,5 +53,6 @@ func main() {
 		fmt.Fprintf(os.Stderr, "call it by the name of a component, or name one first: %s\n", strings.Join(names, ", "))
 		os.Exit(2)
 	}
+	checkSettingsIfRequested(checks[name])
 	component()
 }

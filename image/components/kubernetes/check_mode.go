@@ -1,0 +1,1 @@
+../etcd/check_mode.go
