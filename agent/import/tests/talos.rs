@@ -681,3 +681,94 @@ fn ethernet_config_becomes_offloads_and_rings_of_the_aliased_nic() {
         &["channels"],
     );
 }
+
+#[test]
+fn disk_selector_replaces_the_install_disk() {
+    let install = "machine: {install: {disk: /dev/sda, diskSelector: {model: Acme X1}}}";
+    let files = [&control_plane_with(""), install];
+    assert_imports(
+        &files,
+        &["Acme X1"],
+        &["/dev/sda"],
+        &["Talos ignores this path"],
+    );
+    let path_only = "machine: {install: {disk: /dev/sda}}";
+    assert_imports(
+        &[&control_plane_with(""), path_only],
+        &["/dev/sda"],
+        &[],
+        &[],
+    );
+}
+
+#[test]
+fn settings_without_an_equivalent_are_explained_and_keep_the_rest_of_their_document() {
+    let volume = |fields: &str| {
+        format!(
+            "name: data\nprovisioning: {{diskSelector: {{match: 'disk.serial == \"S1\"'}}, {fields}}}"
+        )
+    };
+    for (kind, fields, kept, reported) in [
+        (
+            "UserVolumeConfig",
+            volume("maxSize: 80%"),
+            "/var/mnt/data",
+            "uses the whole disk",
+        ),
+        (
+            "UserVolumeConfig",
+            "name: a\nvolumeType: directory".to_owned(),
+            "cp1",
+            "DirectoryOrCreate",
+        ),
+        (
+            "TimeSyncConfig",
+            "ntp: {servers: [time.example], useNTS: true}".to_owned(),
+            "time.example",
+            "not authenticated",
+        ),
+        (
+            "DHCPv4Config",
+            "name: eth1\nignoreRoutes: true".to_owned(),
+            "eth1",
+            "routeMetric",
+        ),
+    ] {
+        let text = control_plane_with(&document(kind, &fields));
+        assert_imports(&[&text], &[kept], &[], &[reported]);
+    }
+}
+
+#[test]
+fn only_custom_component_images_are_reported() {
+    for (repository, is_reported) in [("ghcr.io/siderolabs", false), ("registry.example", true)] {
+        let image = format!("machine: {{kubelet: {{image: '{repository}/kubelet:v1.37.0'}}}}");
+        let (_, report, _) = import(&[&control_plane_with(""), &image]).unwrap();
+        assert_eq!(
+            report.contains("custom component images"),
+            is_reported,
+            "{report}"
+        );
+    }
+}
+
+#[test]
+fn bond_keeps_its_mac_address() {
+    let bond = "name: bond0\nlinks: [eth0, eth1]\nbondMode: active-backup\n\
+                hardwareAddr: '52:54:00:00:00:07'\naddresses: [{address: 192.0.2.11/24}]";
+    let text = control_plane_with(&document("BondConfig", bond));
+    assert_imports(&[&text], &["macAddress", "52:54:00:00:00:07"], &[], &[]);
+}
+
+#[test]
+fn authentication_config_keeps_its_issuers_and_allows_the_health_probes() {
+    let fields = "configuration:\n  anonymous: {enabled: false}\n  jwt: [{issuer: {url: 'https://id.example', \
+                  audiences: [k]}, claimMappings: {username: {claim: sub, prefix: ''}}}]";
+    let text = control_plane_with(&document("KubeAuthenticationConfig", fields));
+    assert_imports(
+        &[&text],
+        &["id.example", "/livez", "/readyz"],
+        &[],
+        &["anonymous access"],
+    );
+}

@@ -180,6 +180,13 @@ fn import_common_settings(
 ) {
     import_kubernetes_version_from_tag(section.take("image"), state);
     args::import_extra_args_volumes_envs(section, component, &[], to, state);
+    let why = "a component cannot be disabled: every control plane runs all components";
+    state.skip_unless_default(
+        section.take("enabled"),
+        &["true"],
+        why,
+        "remove this setting",
+    );
     state.skip_unless_default(
         section.take("env"),
         &[],

@@ -129,6 +129,8 @@ const IMPORTERS: [(&str, DocumentImporter); 45] = [
     }),
     ("KubeExternalManifestConfig", |section, _, account| {
         let _ = section.take("name");
+        // The headers belong to the download, which is reported with its URL.
+        let _ = section.take("headers");
         cluster::skip_manifest_url(section.take("url"), account);
     }),
     ("KubeAuthorizerConfig", kubernetes::skip_authorizer),

@@ -49,7 +49,7 @@ pub(super) fn import_volume_document(
     } else {
         state.skip_unless_default(encryption, &[], why, instead);
     }
-    for field in ["provisioning", "mount", "filesystem", "trim"] {
+    for field in ["provisioning", "mount", "filesystem", "trim", "scrub"] {
         state.skip_unless_default(section.take(field), &[], why, instead);
     }
 }

@@ -44,8 +44,8 @@ pub(super) type ParsedDiskSelector = (Map<String, Value>, Vec<String>);
 pub(super) fn parse_disk_selector(text: &str) -> Option<ParsedDiskSelector> {
     let (mut fields, mut rest) = (Map::new(), Vec::new());
     for term in split_conjunction(text)? {
-        // These conditions always hold: volumes never use the system disk, a read-only disk or a
-        // CD-ROM.
+        // These conditions always hold: a volume's selector never counts the system disk, and no
+        // volume uses a read-only disk or a CD-ROM.
         if matches!(term, "!system_disk" | "!disk.readonly" | "!disk.cdrom") {
             continue;
         }

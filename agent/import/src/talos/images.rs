@@ -5,7 +5,7 @@ use super::super::input::{InputValue, ValueOrigin};
 use super::super::state::ImportState;
 
 /// Takes the Kubernetes version from an image's tag, unless a version is already set, and reports
-/// the image as skipped.
+/// a custom image as skipped.
 pub(super) fn import_kubernetes_version_from_tag(
     image: Option<InputValue>,
     state: &mut ImportState,
@@ -23,10 +23,26 @@ pub(super) fn import_kubernetes_version_from_tag(
     skip_component_image(Some(image), state);
 }
 
-/// Reports component images as skipped. All images produce the same finding, so that it appears
+/// The repositories of the images that Talos uses by default.
+const STOCK_REPOSITORIES: [&str; 8] = [
+    "ghcr.io/siderolabs/kubelet",
+    "registry.k8s.io/kube-apiserver",
+    "registry.k8s.io/kube-controller-manager",
+    "registry.k8s.io/kube-scheduler",
+    "registry.k8s.io/kube-proxy",
+    "registry.k8s.io/coredns/coredns",
+    "registry.k8s.io/etcd",
+    "gcr.io/etcd-development/etcd",
+];
+
+/// Reports custom component images as skipped. All images produce the same finding, so that it appears
 /// only once.
 pub(super) fn skip_component_image(image: Option<InputValue>, state: &mut ImportState) {
-    if image.is_some_and(|image| !image.is_empty()) {
+    let is_stock = |image: &InputValue| {
+        let repository = image.text().and_then(|text| text.split([':', '@']).next());
+        repository.is_some_and(|repository| STOCK_REPOSITORIES.contains(&repository))
+    };
+    if image.is_some_and(|image| !image.is_empty() && !is_stock(&image)) {
         state.record_skipped(
             &ValueOrigin::Implicit("component images"),
             "custom component images are not imported: machines run the Kubernetes components \

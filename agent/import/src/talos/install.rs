@@ -10,8 +10,13 @@ use super::{expression, extensions};
 
 pub(super) fn import_install(section: &mut InputSection, state: &mut ImportState) {
     let to = field_path(&["machine", "install", "disk"]);
-    state.copy_string(section.take("disk"), to.key("path"));
-    let selector = section.take("diskSelector");
+    let (disk, selector) = (section.take("disk"), section.take("diskSelector"));
+    if selector.as_ref().is_some_and(|item| !item.node.is_null()) {
+        let why = "Talos ignores this path, because diskSelector is set";
+        state.skip_unless_default(disk, &[], why, "no action is needed");
+    } else {
+        state.copy_string(disk, to.key("path"));
+    }
     state.import_section_with(selector, |state, section| {
         state.copy_string(section.take("model"), to.key("model"));
         if let Some(item) = section.take("size")
@@ -133,10 +138,14 @@ pub(super) fn import_unattended_install(section: &mut InputSection, state: &mut 
     let provisioning = section.take("provisioning");
     state.import_section_with(provisioning, |state, section| {
         skip_wipe(section.take("wipe"), state);
+        let to = field_path(&["machine", "install", "disk"]);
+        if section.origin("diskSelector").is_some() {
+            // The document replaces `machine.install`, whose path `talosctl gen config` always sets.
+            (state.draft.0).retain(|entry| !entry.path.segments().starts_with(to.segments()));
+        }
         let Some((disk, item)) = read_disk_selector(section, state) else {
             return;
         };
-        let to = field_path(&["machine", "install", "disk"]);
         for (field, text) in disk {
             state.draft.set(to.key(&field), text, item.origin.clone());
         }

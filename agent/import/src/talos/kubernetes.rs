@@ -1,8 +1,10 @@
 //! Imports Talos's Kubernetes documents: cluster, node, KubePrism, audit, authentication,
 //! authorization and admission.
 
-use machine_config::KubernetesVersion;
+use machine_config::merge::apply_merge_patch;
 use machine_config::syntax::{YamlKey, YamlNode, YamlValue};
+use machine_config::{KubernetesVersion, yaml};
+use serde_json::json;
 
 use super::super::draft::field_path;
 use super::super::input::{InputSection, InputValue};
@@ -122,6 +124,36 @@ pub(super) fn import_audit_policy(
     }
 }
 
+/// Opens the API server's health endpoints to anonymous requests. Otherwise the whole authentication
+/// config would be invalid, and its JWT issuers would be skipped with it.
+fn allow_health_probes(item: &mut InputValue, state: &mut ImportState) {
+    let Some(anonymous) = item.node.get("anonymous").filter(|node| !node.is_null()) else {
+        return;
+    };
+    let anonymous = anonymous.to_helm_json();
+    let is_enabled = anonymous["enabled"] == true;
+    let listed = anonymous["conditions"].as_array().filter(|_| is_enabled);
+    let mut conditions = listed.cloned().unwrap_or_default();
+    let mut missing = ["/livez", "/readyz"]
+        .map(|path| json!({ "path": path }))
+        .to_vec();
+    missing.retain(|probe| !conditions.contains(probe));
+    if missing.is_empty() || is_enabled && conditions.is_empty() {
+        return;
+    }
+    conditions.extend(missing);
+    let patch = json!({ "anonymous": { "enabled": true, "conditions": conditions } });
+    for patch in yaml::parse(&patch.to_string(), &mut Vec::new()) {
+        apply_merge_patch(&mut item.node, patch);
+    }
+    state.record_note(
+        &item.origin,
+        "anonymous access to /livez and /readyz is allowed, because kubelet and the load \
+         balancers probe the API server without credentials",
+        "no action is needed",
+    );
+}
+
 /// Imports the authentication config, and sets the `apiVersion` and `kind`, which Talos may omit.
 pub(super) fn import_authentication(
     section: &mut InputSection,
@@ -131,7 +163,11 @@ pub(super) fn import_authentication(
     let Some(item) = section.take("configuration") else {
         return;
     };
-    let item = without_keys(item, &["apiVersion", "kind"]);
+    let mut item = without_keys(item, &["apiVersion", "kind"]);
+    // A takeover must not give anonymous clients more access than the running cluster does.
+    if !state.is_talos_takeover {
+        allow_health_probes(&mut item, state);
+    }
     let Some(text) = mapping_to_yaml(&item) else {
         return;
     };

@@ -296,6 +296,14 @@ impl InterfaceDrafts {
             rest.set_selector(Ok(("name", ANY_ETHERNET_NIC.to_owned())));
             rest.fields.insert("dhcp".to_owned(), true.into());
             links.push(rest);
+        } else if !links.is_empty()
+            && !(links.iter()).any(|link| link.reference_name() == Some(ANY_ETHERNET_NIC))
+        {
+            state.record_note(
+                &ValueOrigin::Implicit("machine.network.interfaces"),
+                "a NIC that is not listed uses DHCP, but Talos leaves such a NIC unconfigured",
+                "if the machine has more NICs, add them to machine.network.unmanagedInterfaces",
+            );
         }
         // Wildcard entries go last, so that they match only the NICs that no other entry names.
         links.sort_by_key(|link| link.reference_name().is_some_and(|name| name.contains('*')));

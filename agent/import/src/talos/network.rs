@@ -82,9 +82,9 @@ fn import_interface(item: InputValue, links: &mut InterfaceDrafts, state: &mut I
         for (name, why, instead) in [
             (
                 "ignore",
-                "an unlisted NIC is ignored only if another interface is configured; otherwise \
-                 every NIC uses DHCP",
-                "list only the network interfaces that the machine should use",
+                "an ignored NIC is not imported, so the NIC uses DHCP",
+                "add the NIC to machine.network.unmanagedInterfaces, and check that no entry of \
+                 machine.network.interfaces matches the NIC",
             ),
             (
                 "dummy",

@@ -81,13 +81,15 @@ fn import_interface_document(
         let link = collected.links.get_or_insert(&name, &item.origin);
         work(section, link, state);
         import_addresses_mtu_and_routes(section, link, state);
-        let why = "an interface's MAC address cannot be overridden";
-        state.skip_unless_default(
-            section.take("hardwareAddr"),
-            &[],
-            why,
-            "remove this setting",
-        );
+        let address = section.take("hardwareAddr");
+        if !link.is_virtual() {
+            let why = "a NIC's MAC address cannot be overridden";
+            state.skip_unless_default(address, &[], why, "remove this setting");
+        } else if let Some(text) = address.and_then(|item| state.expect_scalar(&item))
+            && !text.is_empty()
+        {
+            link.fields.insert("macAddress".to_owned(), text.into());
+        }
     }
 }
 
@@ -186,6 +188,12 @@ fn import_dhcp(
         why,
         "no action is needed",
     );
+    state.skip_unless_default(
+        section.take("ignoreRoutes"),
+        &["false"],
+        "the routes from DHCP cannot be ignored, so this interface may get a default route",
+        "set a high dhcpOptions.routeMetric on the interface, or use a static address",
+    );
     for (name, default) in [("clientIdentifier", "mac"), ("duidRaw", "")] {
         let why = "a custom DHCP client identifier is not supported: the machine generates its own";
         let instead = "base the DHCP reservation on the identifier that the DHCP server receives";
@@ -273,6 +281,12 @@ pub(super) fn import_time_sync(
     state.import_section_with(servers, |state, section| {
         let to = field_path(&["machine", "network", "timeServers"]);
         state.copy_list(section.take("servers"), &to);
+        state.skip_unless_default(
+            section.take("useNTS"),
+            &["false"],
+            "Network Time Security is not supported, so the time is not authenticated",
+            "use NTP servers in a network that you trust",
+        );
     });
     let why = "PTP devices are not supported: the time comes from NTP servers";
     state.skip_unless_default(section.take("ptp"), &[], why, "machine.network.timeServers");

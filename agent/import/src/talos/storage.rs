@@ -1,5 +1,6 @@
 //! Imports Talos's `SwapVolumeConfig` and `UserVolumeConfig` documents.
 
+use machine_config::DiskSizeRange;
 use serde_json::{Value, json};
 
 use super::super::draft::field_path;
@@ -13,6 +14,16 @@ const NO_ENCRYPTION_MESSAGE: &str =
 
 /// The directory under which Talos mounts user volumes.
 const USER_VOLUME_DIR: &str = "/var/mnt";
+
+/// The fields of a `UserVolumeConfig` that describe a partition.
+const USER_VOLUME_FIELDS: [&str; 6] = [
+    "provisioning",
+    "filesystem",
+    "encryption",
+    "mount",
+    "trim",
+    "scrub",
+];
 
 fn take_size(section: &mut InputSection, state: &mut ImportState) -> Option<(String, InputValue)> {
     let (min_size, max_size) = (section.take("minSize"), section.take("maxSize"));
@@ -57,6 +68,22 @@ pub(super) fn import_user_volume(
 ) {
     let origin = section.origin("name");
     let name = take_document_name(section, state).to_ascii_lowercase();
+    if let Some(kind) = section.take("volumeType").filter(|kind| !kind.is_empty()) {
+        let why = match kind.text() {
+            Some("partition" | "disk") => None,
+            Some("directory") => Some("a directory under /var persists without a volume"),
+            _ => Some("this volumeType is not supported: a volume is always a disk partition"),
+        };
+        if let Some(why) = why {
+            for field in USER_VOLUME_FIELDS {
+                let _ = section.take(field);
+            }
+            let instead = format!(
+                "mount {USER_VOLUME_DIR}/{name} as a hostPath volume of type DirectoryOrCreate"
+            );
+            return state.record_skipped(&kind.origin, why, instead);
+        }
+    }
     let mut volume = json!({ "name": name });
     let mut has_disk = false;
     let provisioning = section.take("provisioning");
@@ -74,25 +101,33 @@ pub(super) fn import_user_volume(
         }
         // Without `maxSize`, the volume uses the whole disk.
         let (min_size, max_size) = (section.take("minSize"), section.take("maxSize"));
-        if let Some(size) = max_size.and_then(|item| state.expect_scalar(&item)) {
-            volume["size"] = size.into();
+        if let Some(item) = max_size
+            && let Some(size) = state.expect_scalar(&item)
+        {
+            match size.parse::<DiskSizeRange>() {
+                Ok(_) => volume["size"] = size.into(),
+                Err(_) if size.is_empty() || size == "100%" => {}
+                Err(_) => state.record_skipped(
+                    &item.origin,
+                    "a volume's size cannot be relative to its disk, and needs a unit such as GB or \
+                     GiB, so the volume uses the whole disk",
+                    "to leave part of the disk unused, set the volume's size, such as 800GB",
+                ),
+            }
         }
         let _ = (min_size, section.take("grow"));
     });
     volume["mountPath"] = format!("{USER_VOLUME_DIR}/{name}").into();
-    let kind = section.take("volumeType");
-    let why = "this volumeType is not supported: a volume is always a disk partition";
-    state.skip_unless_default(
-        kind,
-        &["partition", "disk"],
-        why,
-        "use a directory under /var, which needs no volume",
-    );
+    for field in ["mount", "trim", "scrub"] {
+        let why = "a volume's mount options and maintenance schedule cannot be configured";
+        state.skip_unless_default(section.take(field), &[], why, "remove this setting");
+    }
     let system = section.take("filesystem");
     state.import_section_with(system, |state, section| {
         let why = "a volume's file system cannot be configured: volumes always use ext4 with \
                    default options";
         state.skip_unless_default(section.take("type"), &["ext4"], why, "no action is needed");
+        state.skip_unless_default(section.take("xfs"), &[], why, "remove this setting");
         let quota = section.take("projectQuotaSupport");
         state.skip_unless_default(quota, &["false"], why, "remove this setting");
     });
