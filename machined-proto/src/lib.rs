@@ -43,3 +43,7 @@ pub const HOST_TOKEN_PODS_KEY: &str = "machined-host-token-pods";
 /// The gRPC metadata key that makes `GetConfig` return the records of Helm charts, which contain
 /// passwords and CA keys. The value is ignored.
 pub const CHART_RECORDS_KEY: &str = "machined-chart-records";
+
+/// The start of each line in [`v1::ApplyConfigResponse::diff`] that reports settings which a
+/// component could not check.
+pub const NOT_CHECKED_PREFIX: &str = "# warning: not checked: ";

@@ -7,13 +7,13 @@
 mod changes;
 mod chart_values;
 mod charts;
+mod content;
 mod extract;
 mod fields;
 mod file_names;
 mod groups;
 mod includes;
 mod manifests;
-mod merge_warnings;
 mod parse;
 mod release;
 mod render;
@@ -32,6 +32,7 @@ use machine_config::yaml::YamlNode;
 
 pub use changes::{FieldChange, field_changes, stored_kubernetes_version};
 pub use charts::{ChartEntry, ChartSource, ChartState, ChartValues};
+pub use content::FileUse;
 pub use extract::{ClusterOutline, OutlineMachine};
 pub use includes::{IncludeReader, IncludedFile, split_field_path};
 pub use release::{ReleaseFileReference, ReleaseReference};

@@ -163,6 +163,8 @@ pub struct ConfigDifference {
     pub needs_reboot: Vec<String>,
     /// Describes a change to the machine that `apply` did not make.
     pub drift: Option<String>,
+    /// Describes each changed setting that its component could not check.
+    pub not_checked: Vec<String>,
 }
 
 impl Survey {

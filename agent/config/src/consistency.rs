@@ -1,9 +1,10 @@
 //! Consistency checks between the configs of two machines in the same cluster.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use crate::machine::MachineConfig;
-use crate::types::{Endpoint, KubeProxySettings, NetworkAddon};
+use crate::types::{Endpoint, InterfaceSelector, KubeProxySettings, NetworkAddon, VirtualLink};
 
 /// Returns the cluster-wide settings that differ between two configs, each as (config path, first
 /// value, second value). The etcd and DNS settings are not compared if either machine is a worker.
@@ -106,6 +107,31 @@ pub fn duplicate_hostname_and_ips(first: &MachineConfig, second: &MachineConfig)
         .filter(|ip| second_ips.contains(ip));
     found.extend(both.map(|ip| format!("the IP address {ip}")));
     found
+}
+
+/// Describes the MAC addresses and the iSCSI initiator name in a config. Two machines with the same
+/// value disturb each other, or one of them lacks the NIC.
+#[must_use]
+pub fn hardware_identities(config: &MachineConfig) -> BTreeSet<String> {
+    let interfaces = &config.network().interfaces;
+    let links = interfaces
+        .iter()
+        .filter_map(|one| one.virtual_link.as_ref());
+    let members = links.flat_map(VirtualLink::member_interfaces);
+    let selectors = interfaces.iter().map(|one| &one.selector).chain(members);
+    let selected = selectors.filter_map(|selector| match selector {
+        InterfaceSelector::HardwareAddress(address) => Some(address),
+        _ => None,
+    });
+    let assigned = interfaces.iter().filter_map(|one| one.mac_address.as_ref());
+    let addresses = selected
+        .chain(assigned)
+        .map(|address| format!("the MAC address {address}"));
+    // The default name contains the hostname.
+    let initiator = config.hardware().iscsi_initiator.iter();
+    addresses
+        .chain(initiator.map(|name| format!("the iSCSI initiator name {name}")))
+        .collect()
 }
 
 fn join_or_none(values: &[impl Display]) -> String {

@@ -101,6 +101,8 @@ pub struct NodeConfigAndSecrets {
     /// The text of the `ClusterSecrets` document. For a worker, the only private key in it is that
     /// of the worker's own certificate.
     pub secrets: Secret,
+    /// Describes the settings that the patches probably removed by accident.
+    pub patch_warnings: Vec<String>,
 }
 
 impl NodeConfigAndSecrets {
@@ -164,8 +166,9 @@ pub fn generate_node_documents(
                 hostname: node.hostname.clone(),
             });
         }
-        let config =
-            patch::apply_patches(render_machine_config_yaml(cluster, node, id), cluster, node)?;
+        let (config, mut patch_warnings) =
+            (render_machine_config_yaml(cluster, node, id), Vec::new());
+        let config = patch::apply_patches(config, cluster, node, &mut patch_warnings)?;
         let validate = |text: &str| {
             crate::parse_and_validate(text.as_bytes()).map_err(|problems| {
                 GenerateError::InvalidConfig {
@@ -184,6 +187,7 @@ pub fn generate_node_documents(
             role: node.role,
             secrets: render_secrets_yaml(&subset),
             config,
+            patch_warnings,
         };
         // Machines of the same role share their keys, so validating the keys once per role is
         // enough.
@@ -241,6 +245,7 @@ pub fn attach_secrets_for_role(
         role,
         config,
         secrets: role_secrets,
+        patch_warnings: Vec::new(),
     };
     let stream = documents.to_yaml_stream();
     crate::parse_and_validate(stream.expose().as_bytes())

@@ -24,6 +24,7 @@ pub mod generate;
 pub mod installer_data;
 mod machine;
 pub mod merge;
+pub mod merge_warnings;
 mod minor_upgrade;
 pub mod path;
 mod pattern;
@@ -53,7 +54,9 @@ pub mod write;
 pub mod yaml;
 
 pub use bundle::ConfigBundle;
-pub use consistency::{duplicate_hostname_and_ips, mismatched_cluster_settings};
+pub use consistency::{
+    duplicate_hostname_and_ips, hardware_identities, mismatched_cluster_settings,
+};
 pub use document::{API_VERSION, MACHINE_CONFIG_KIND};
 pub use encoding::decode_to_utf8;
 pub use encryption_rules::{EncryptionCipher, EncryptionRules, ProviderKey};
@@ -69,8 +72,8 @@ pub use read::{
 pub use redacted::without_redacted_secrets_document;
 pub use reference::reference_markdown;
 pub use rules::{
-    ETCD_FLAG_TO_FEATURE_GATE, RemovedApi, is_label_value, is_unavailable_built_in_api,
-    parse_go_duration, removed_apis, stable_api_kinds,
+    ETCD_FLAG_TO_FEATURE_GATE, RemovedApi, config_file_field, is_label_value,
+    is_unavailable_built_in_api, parse_go_duration, removed_apis, stable_api_kinds,
 };
 pub use rules::{MAX_EXTENSIONS, is_extension_name};
 pub use schema::json_schema;

@@ -57,6 +57,24 @@ pub fn apply_merge_patch(node: &mut YamlNode, patch: YamlNode) {
     }
 }
 
+/// Whether two trees have the same values, ignoring quotes and the order of keys.
+pub fn same_value(first: &YamlNode, second: &YamlNode) -> bool {
+    match (&first.body, &second.body) {
+        (YamlValue::List(left), YamlValue::List(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(a, b)| same_value(a, b))
+        }
+        (YamlValue::Map(left), YamlValue::Map(right)) => {
+            left.len() == right.len()
+                && left.iter().all(|(key, value)| {
+                    let other = key.text.as_deref().and_then(|name| second.get(name));
+                    other.is_some_and(|other| same_value(value, other))
+                })
+        }
+        (YamlValue::Scalar { .. }, YamlValue::Scalar { .. }) => first.text() == second.text(),
+        _ => false,
+    }
+}
+
 fn push_field(node: &mut YamlNode, key: YamlKey, value: YamlNode) {
     if let YamlValue::Map(entries) = &mut node.body {
         entries.push((key, value));

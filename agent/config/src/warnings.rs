@@ -3,6 +3,7 @@
 
 mod encryption;
 mod host;
+mod kubelet;
 mod load_balancer;
 mod manifests;
 mod network;
@@ -48,6 +49,7 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
         deprecated_ipvs_mode(config),
         weak_backup_encryption(config),
         encryption::unencrypted_container_data(config),
+        kubelet::lost_eviction_thresholds(config),
         load_balancer::metallb_skips_control_planes(config),
         ranges::small_pod_subnet_warning(config),
     ];

@@ -24,7 +24,7 @@ use record::{Chart, ChartContent};
 
 pub(crate) use certificates::expiry_warning;
 pub(crate) use generated::rename_warning;
-pub(crate) use helm::is_installed as helm_is_installed;
+pub(crate) use helm::{find_local_chart, is_installed as helm_is_installed};
 
 /// The generated values that a run replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@ pub(crate) mod config_dir;
 mod configs;
 mod disk_reader;
 pub(crate) mod documents;
+pub(crate) mod identities;
 mod machine_warnings;
 mod options;
 mod rollout;
@@ -190,6 +191,10 @@ impl ClusterFile {
             return Err(invalid_file(path, problems));
         }
         checks.finish(&definition, &cluster_id);
+        let windows = rollout.options.hours.iter();
+        (checks.warnings).extend(
+            windows.filter_map(machine_plan::rollout::MaintenanceWindow::ambiguity_warning),
+        );
         let definition = Arc::new(definition);
         let release = definition.release.as_ref();
         Ok(Self {

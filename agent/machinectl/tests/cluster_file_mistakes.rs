@@ -325,3 +325,108 @@ fn sops_mac_mismatch_is_not_blamed_on_the_key() {
         repo.assert_reports(3, expected);
     }
 }
+
+#[test]
+fn short_form_that_drops_settings_gives_the_same_warning_in_gen_config() {
+    let firewall = "machine: {network: {firewall: {blockPodMetadataAccess: true}}}";
+    for (first, second, expected) in [
+        (
+            firewall,
+            "machine: {network: {firewall: true}}",
+            "removes blockPodMetadataAccess",
+        ),
+        (
+            "cluster: {proxy: false}",
+            "cluster: {proxy: {mode: ipvs}}",
+            "enabled gets its default",
+        ),
+    ] {
+        let repo = Repository::new("groups: {controlplane: second.yaml}");
+        repo.write("patch.yaml", first);
+        repo.write("second.yaml", second);
+        repo.assert_reports(0, expected);
+        let output = repo.run(
+            &format!("{GEN_CONFIG} --patch patch.yaml --patch second.yaml"),
+            0,
+        );
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+const GEN_CONFIG: &str =
+    "gen config --name home --endpoint 192.0.2.11 --control-planes cp1 --workers w1 --no-context";
+
+#[test]
+fn gen_config_checks_a_patch_like_the_cluster_file() {
+    let nic =
+        "machine: {network: {interfaces: [{hardwareAddress: '52:54:00:00:00:01', dhcp: true}]}}";
+    for (patch, code, expected) in [
+        (
+            "machine: {sysctls: {vm.a: 'op://home/a/b'}}",
+            0,
+            "a secret reference",
+        ),
+        (nic, 0, "is in the configs of both cp1 and w1"),
+        ("machine: {}\nsops: {mac: x}\n", 3, "sops"),
+    ] {
+        let repo = Repository::new("");
+        repo.write("patch.yaml", patch);
+        repo.assert_reports(code, expected);
+        let output = repo.run(&format!("{GEN_CONFIG} --patch patch.yaml"), code);
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+#[test]
+fn partial_eviction_thresholds_give_a_warning_unless_the_defaults_are_merged() {
+    let repo = Repository::new("");
+    let one = "evictionHard: {memory.available: 500Mi}";
+    for (kubelet, warns) in [
+        (format!("extraConfig: {{{one}}}"), true),
+        (
+            "extraArgs: {eviction-hard: memory.available<500Mi}".to_owned(),
+            true,
+        ),
+        (
+            format!("extraConfig: {{{one}, mergeDefaultEvictionSettings: true}}"),
+            false,
+        ),
+        ("extraConfig: {evictionHard: {}}".to_owned(), false),
+    ] {
+        repo.write("patch.yaml", format!("machine: {{kubelet: {{{kubelet}}}}}"));
+        let output = repo.run("validate cluster.yaml", 0);
+        assert_eq!(
+            output.contains("thresholds for nodefs.available"),
+            warns,
+            "{output}"
+        );
+    }
+}
+
+#[test]
+fn endpoint_is_checked_at_the_address_that_a_hosts_entry_gives_it() {
+    let repo = Repository::new("");
+    let patch = "machine: {network: {hosts: [{ip: 192.0.2.21, names: [api.example]}]}}\n\
+                 cluster: {controlPlaneEndpoint: api.example}";
+    repo.write("patch.yaml", patch);
+    repo.assert_reports(0, "192.0.2.21:6443");
+}
+
+#[test]
+fn chart_files_that_cannot_be_read_are_explained() {
+    let pointer = format!(
+        "version https://git-lfs.github.com/spec/v1\noid sha256:{:064}\nsize 9000\n",
+        1
+    );
+    for (values, expected) in [
+        ("{}", "Git LFS"),
+        ("'@./values.yaml'", "without @"),
+        ("'https://example.com/values.yaml'", "download the file"),
+    ] {
+        let repo = Repository::new(&format!(
+            "charts: {{a: {{chart: ./a.tgz, values: {values}}}}}"
+        ));
+        repo.write("a.tgz", &pointer);
+        repo.assert_reports(3, expected);
+    }
+}

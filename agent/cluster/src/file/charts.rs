@@ -16,7 +16,7 @@ use super::file_names::is_yaml_text;
 use super::includes::{PatchCollector, nest, node_at};
 use super::parse::choose;
 use super::render::GENERATED;
-use super::{ClusterFileProblem, SourceLocation, chart_values};
+use super::{ClusterFileProblem, FileUse, SourceLocation, chart_values};
 
 pub(super) const CHART_FIELDS: [&str; 7] = [
     "chart",
@@ -290,7 +290,7 @@ fn read_values(
         return None;
     }
     let file = collector.resolve(name);
-    let included = collector.read(&file, entry.place, path)?;
+    let included = collector.read_named(name, entry.place, path, FileUse::Yaml)?;
     match collector
         .fields
         .sources

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use machine_config::MACHINE_CONFIG_KIND;
 use machine_config::foreign_files::CLUSTER_KIND;
-use machine_config::merge::{apply_merge_patch, retain_fields};
+use machine_config::merge::{apply_merge_patch, retain_fields, same_value};
 use machine_config::stream::DocumentStream;
 use machine_config::types::Role;
 use machine_config::write::YamlWriter;
@@ -12,7 +12,7 @@ use machine_config::yaml::{YamlNode, YamlValue};
 
 use super::includes::{nest, node_at};
 use super::parse::ROLES;
-use super::render::{GENERATED, generated_fields, generation_input, same_value, text_patch};
+use super::render::{GENERATED, generated_fields, generation_input, text_patch};
 
 /// The input for writing a cluster file.
 #[derive(Debug, Default)]

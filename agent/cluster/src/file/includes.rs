@@ -6,16 +6,14 @@ use std::path::{Path, PathBuf};
 use machine_config::ValueError;
 use machine_config::generate::check_patch_syntax;
 use machine_config::path::DocumentPath;
-use machine_config::unusable_content::{
-    ciphertext_error, file_ciphertext_error, find_unusable_value, git_leftover_error,
-};
+use machine_config::unusable_content::find_unusable_value;
 use machine_config::variables::find_variables;
 use machine_config::yaml::{SourcePosition, YamlKey, YamlNode, YamlValue};
 use machine_pki::Secret;
 
 use super::fields::FieldReader;
 use super::file_names::explain_missing_file;
-use super::{Patch, manifests};
+use super::{FileUse, Patch};
 
 /// The maximum depth of files that include other files.
 const MAX_INCLUDE_DEPTH: usize = 16;
@@ -245,7 +243,8 @@ impl<'a> PatchCollector<'a> {
             return Vec::new();
         }
         let mut indexes = Vec::new();
-        if let Some(IncludedFile { text, encrypted }) = self.read(&file, place, path) {
+        if let Some(IncludedFile { text, encrypted }) = self.read(&file, place, path, FileUse::Yaml)
+        {
             let bytes = text.expose().as_bytes();
             match self.fields.sources.parse_file(&file, bytes) {
                 Ok(documents) => {
@@ -260,11 +259,12 @@ impl<'a> PatchCollector<'a> {
         indexes
     }
 
-    pub(super) fn read(
+    fn read(
         &mut self,
         file: &Path,
         place: SourcePosition,
         path: &DocumentPath,
+        file_use: FileUse,
     ) -> Option<IncludedFile> {
         if self.included_bytes > MAX_INCLUDED_BYTES {
             let message = "the included files are larger than 64 MiB in total";
@@ -283,27 +283,35 @@ impl<'a> PatchCollector<'a> {
         let read = self.reader.read(file);
         let read = read.map_err(|error| self.fields.report(place, path, error));
         let read = read.ok()?;
-        self.included_bytes += read.text.expose().len();
-        let bytes = read.text.expose().as_bytes();
-        if bytes.len() > machine_config::MAX_CONFIG_SIZE {
-            let message = format!("{} is larger than the limit of 1 MiB", file.display());
-            let hint = "check that this is the right file";
-            self.fields.reject(place, path, message, hint);
-            return None;
-        }
-        let (name, text) = (file.to_string_lossy(), read.text.expose());
-        if let Some(error) =
-            git_leftover_error(&name, text).or_else(|| ciphertext_error(&name, text))
-        {
-            self.fields.report(place, path, error);
-            return None;
-        }
-        // A command that fails leaves an empty file if its output is redirected.
-        if text.trim().is_empty() {
-            let warning = format!("{name} is empty; restore its content, or remove this entry");
+        let mut warnings = Vec::new();
+        let text = file_use.convert(&file.to_string_lossy(), read.text.expose(), &mut warnings);
+        for warning in warnings {
             self.fields.warn(place, &warning);
         }
-        Some(read)
+        let text = text
+            .map_err(|error| self.fields.report(place, path, error))
+            .ok()?;
+        self.included_bytes += text.len().max(read.text.expose().len());
+        Some(IncludedFile {
+            text: Secret::new(text),
+            encrypted: read.encrypted,
+        })
+    }
+
+    /// Like [`Self::read`], for a file name as it is written. Explains the usual mistakes in a name.
+    pub(super) fn read_named(
+        &mut self,
+        name: &str,
+        place: SourcePosition,
+        path: &DocumentPath,
+        file_use: FileUse,
+    ) -> Option<IncludedFile> {
+        if let Err(error) = self.reader.canonicalize(&self.resolve(name)) {
+            self.fields
+                .report(place, path, explain_missing_file(name, error));
+            return None;
+        }
+        self.read(&self.resolve(name), place, path, file_use)
     }
 
     /// Reads a file as the text value of a config field. Returns whether the file is encrypted.
@@ -312,19 +320,10 @@ impl<'a> PatchCollector<'a> {
         name: &str,
         place: SourcePosition,
         path: &DocumentPath,
-        convert: fn(&str, String) -> Result<String, ValueError>,
+        file_use: FileUse,
     ) -> Option<(YamlNode, bool)> {
-        if let Err(error) = self.reader.canonicalize(&self.resolve(name)) {
-            self.fields
-                .report(place, path, explain_missing_file(name, error));
-            return None;
-        }
-        let file = self.read(&self.resolve(name), place, path)?;
-        // A checkout with Windows line endings must give the same config.
-        let text = file.text.expose().replace("\r\n", "\n");
-        let text = convert(name, text).map_err(|error| self.fields.report(place, path, error));
-        let text = text.ok()?;
-        self.included_bytes += text.len().saturating_sub(file.text.expose().len());
+        let file = self.read_named(name, place, path, file_use)?;
+        let text = file.text.expose().to_owned();
         let value = node_at(place, YamlValue::Scalar { text, plain: false });
         Some((value, file.encrypted))
     }
@@ -337,13 +336,8 @@ impl<'a> PatchCollector<'a> {
         let (mut values, mut encrypted) = (Vec::new(), false);
         for (name, place) in names {
             if let Some((value, is_encrypted)) =
-                self.read_value(name, place, &path, manifests::normalize)
+                self.read_value(name, place, &path, FileUse::Manifest)
             {
-                if let Some(warning) =
-                    manifests::ciphertext_warning(name, value.text().unwrap_or_default())
-                {
-                    self.fields.warn(place, &warning);
-                }
                 self.fields.sources.manifests.push((place, name.to_owned()));
                 values.push(value);
                 encrypted |= is_encrypted;
@@ -364,7 +358,7 @@ impl<'a> PatchCollector<'a> {
                 self.fields
                     .reject(place, &path, "the field is nested too deeply", hint);
             } else if let Some(name) = self.fields.text(name, &path) {
-                let value = self.read_value(name, place, &path, refuse_ciphertext);
+                let value = self.read_value(name, place, &path, FileUse::Value);
                 // A flag may refer to a skipped file, so the file must exist in the config.
                 let stand_in = keys.contains(&"files").then(|| {
                     let text = "not checked".to_owned();
@@ -389,13 +383,6 @@ impl<'a> PatchCollector<'a> {
             }
         }
         indexes
-    }
-}
-
-fn refuse_ciphertext(name: &str, text: String) -> Result<String, ValueError> {
-    match file_ciphertext_error(name, &text) {
-        Some(error) => Err(error),
-        None => Ok(text),
     }
 }
 

@@ -7,6 +7,7 @@ use machine_config::generate::{
     ClusterGenerationInput, NodeHostnameAndRole, render_machine_config_yaml,
 };
 use machine_config::merge::{apply_merge_patch, fill_missing_fields};
+use machine_config::merge_warnings::MergeChecker;
 use machine_config::path::DocumentPath;
 use machine_config::types::{ComponentImageSource, Endpoint, Role};
 use machine_config::variables::{VARIABLE_HINT, has_variable};
@@ -213,7 +214,12 @@ impl ClusterDefinition {
         }
         let (mut warnings, mut hidden) = (Vec::new(), Vec::new());
         for patch in patches {
-            self.find_dropped_entries(&document, &patch.root, &DocumentPath::root(), &mut warnings);
+            let mut checker = MergeChecker {
+                locate: &|place| Some(self.sources.locate(place)?.to_string()),
+                generated: "machines",
+                warnings: &mut warnings,
+            };
+            checker.check(&document, &patch.root);
             apply_merge_patch(&mut document, patch.root.clone());
             remove_nulls(&mut document);
             hidden.extend(patch.encrypted.then_some(&patch.root));
@@ -395,24 +401,6 @@ fn default_endpoint_to_virtual_ip(document: &mut YamlNode) {
     if let Some(endpoint) = address.and_then(|text| text.parse::<Endpoint>().ok()) {
         let keys = ["cluster", "controlPlaneEndpoint"];
         fill_missing_fields(document, text_patch(&keys, &endpoint.to_string()));
-    }
-}
-
-/// Whether two trees have the same values, ignoring quotes and the order of keys.
-pub(super) fn same_value(first: &YamlNode, second: &YamlNode) -> bool {
-    match (&first.body, &second.body) {
-        (YamlValue::List(left), YamlValue::List(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(a, b)| same_value(a, b))
-        }
-        (YamlValue::Map(left), YamlValue::Map(right)) => {
-            left.len() == right.len()
-                && left.iter().all(|(key, value)| {
-                    let other = key.text.as_deref().and_then(|name| second.get(name));
-                    other.is_some_and(|other| same_value(value, other))
-                })
-        }
-        (YamlValue::Scalar { .. }, YamlValue::Scalar { .. }) => first.text() == second.text(),
-        _ => false,
     }
 }
 

@@ -109,7 +109,7 @@ impl Sources {
         self.files.push(path.to_owned());
         documents.retain(|document| !document.is_null());
         for document in &mut documents {
-            super::merge_warnings::mark_missing_values(document, text);
+            machine_config::merge_warnings::mark_missing_values(document, text);
             document.shift_lines(self.files.len() * LINES_PER_FILE);
         }
         Ok(documents)

@@ -55,6 +55,7 @@ impl Review<'_> {
             Self::check_installations,
             Self::warn_about_changed_gates,
             Self::warn_about_ignored_windows,
+            Self::warn_about_unchecked_settings,
         ];
         let (mut blockers, mut warnings) = (Vec::new(), Vec::new());
         for found in checks.map(|check| self.findings_of(check)) {

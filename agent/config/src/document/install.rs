@@ -44,7 +44,7 @@ pub(crate) struct DataVolumeSection {
     /// The name of the volume and of its partition: a lower-case RFC 1123 label of at most 30 characters. The names of system partitions
     /// are not allowed, except `etcd` at `/var/lib/etcd`. The machine recognises the disk by this name, and keeps its data.
     pub(crate) name: String,
-    /// The disk. An empty disk gets one ext4 partition.
+    /// The disk. A system disk never counts as a match. An empty disk gets one ext4 partition.
     pub(crate) disk: DiskSection,
     /// The mount point: a directory that is empty or does not exist, for example `/var/lib/longhorn`.
     pub(crate) mount_path: String,

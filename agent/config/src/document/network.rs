@@ -15,6 +15,10 @@ pub(crate) struct NetworkSection {
     /// The interfaces to configure. Defaults to the network of a NoCloud seed, or else to DHCP on every Ethernet interface.
     #[serde(default)]
     pub(crate) interfaces: Vec<InterfaceSection>,
+    /// The NICs that the machine leaves to another program, such as a CNI plugin that attaches NICs. An entry does not apply to a NIC
+    /// that `interfaces` selects. By default, every other Ethernet NIC uses DHCP.
+    #[serde(default)]
+    pub(crate) unmanaged_interfaces: Vec<MemberSection>,
     /// NIC offloads and ring sizes. If several entries set the same value of an interface, the last entry wins. Defaults to the drivers' settings.
     #[serde(default)]
     pub(crate) ethernet: Vec<EthernetSection>,
@@ -66,6 +70,9 @@ pub(crate) struct InterfaceSection {
     pub(crate) bridge: Option<BridgeSection>,
     /// Creates this interface as a VRF for other interfaces.
     pub(crate) vrf: Option<VrfSection>,
+    /// The MAC address of a bond, VLAN or bridge. A VLAN defaults to the address of its `link`. A bond or bridge defaults to the
+    /// `hardwareAddress` of its first member, or else to an address that is generated from the machine ID.
+    pub(crate) mac_address: Option<String>,
     /// Whether addresses come from DHCP (IPv4 and IPv6).
     #[serde(default)]
     pub(crate) dhcp: bool,

@@ -4,6 +4,7 @@ use machine_pki::Secret;
 
 use super::{ClusterGenerationInput, GenerateError, NodeHostnameAndRole};
 use crate::merge::{apply_merge_patch, field_mut, fill_missing_fields, retain_fields};
+use crate::merge_warnings::{MergeChecker, mark_missing_values};
 use crate::path::DocumentPath;
 use crate::problem::{ConfigValidationError, ConfigValidationErrors, ValueError};
 use crate::unusable_content::{find_unusable_value, git_leftover_error};
@@ -33,16 +34,21 @@ impl ConfigPatch {
 /// on all machines.
 const INHERITED_MACHINE_FIELDS: [&str; 4] = ["encryption", "nodeAddress", "certSANs", "containerd"];
 
-/// Returns the config's text after merging in the base config and the machine's patches.
+/// The size of each patch's range of line numbers. A value keeps its position when it is merged, so
+/// the line number identifies its patch.
+const LINES_PER_PATCH: usize = 1 << 25;
+
+/// Returns the config's text after merging in the base config and the machine's patches. Adds a
+/// warning for each setting that a patch probably removes by accident.
 pub(super) fn apply_patches(
     config: String,
     cluster: &ClusterGenerationInput,
     node: &NodeHostnameAndRole,
+    warnings: &mut Vec<String>,
 ) -> Result<String, GenerateError> {
-    let mut patches = cluster
-        .patches
-        .iter()
-        .filter(|patch| patch.applies_to(node))
+    let patches = cluster.patches.iter().enumerate();
+    let mut patches = patches
+        .filter(|(_, patch)| patch.applies_to(node))
         .peekable();
     if cluster.base_config.is_none() && patches.peek().is_none() {
         return Ok(config);
@@ -56,13 +62,26 @@ pub(super) fn apply_patches(
         retain_fields(&mut base, |key| matches!(key, "machine" | "cluster"));
         fill_missing_fields(&mut document, base);
     }
-    for patch in patches {
+    let mut checker = MergeChecker {
+        locate: &|place| {
+            let patch = cluster
+                .patches
+                .get((place.line / LINES_PER_PATCH).checked_sub(1)?)?;
+            Some(format!("{}:{}", patch.name, place.line % LINES_PER_PATCH))
+        },
+        generated: "the command line or the existing config",
+        warnings,
+    };
+    for (index, patch) in patches {
         // A templated patch may be empty.
         if !parse_documents(&patch.name, patch.text.expose())?.is_empty() {
-            let root = parse_single_mapping(&patch.name, patch.text.expose())?;
+            let mut root = parse_single_mapping(&patch.name, patch.text.expose())?;
             if let Some((place, path, error)) = find_unusable_value(&root) {
                 return Err(patch_error_at(&patch.name, place, &path.to_string(), error));
             }
+            mark_missing_values(&mut root, patch.text.expose());
+            root.shift_lines((index + 1) * LINES_PER_PATCH);
+            checker.check(&document, &root);
             apply_merge_patch(&mut document, root);
         }
     }

@@ -13,6 +13,7 @@ mod flag_tables;
 pub(super) mod known;
 pub(super) mod kubelet;
 pub(super) mod kubelet_fields;
+pub(super) mod kubelet_flags;
 mod kubelet_values;
 pub(super) mod proxy;
 mod proxy_values;

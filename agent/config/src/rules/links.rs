@@ -59,26 +59,8 @@ pub(super) fn validate_interface_selector(
         return Some(InterfaceSelector::Name(name.clone()));
     }
     if let Some(address) = address {
-        let octet = |part: &str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
-        let parts = address.split(':').collect::<Vec<_>>();
-        if parts.len() != 6 || !parts.iter().all(|part| octet(part)) {
-            let error = ValueError::new("is not a valid MAC address");
-            report.reject_value(
-                &at.key("hardwareAddress"),
-                error.with_hint("write the address like 52:54:00:12:34:56"),
-            );
-        } else if address == "00:00:00:00:00:00"
-            || u8::from_str_radix(parts[0], 16).is_ok_and(|first| first & 1 == 1)
-        {
-            let error = ValueError::new("must not be an all-zero or multicast MAC address");
-            report.reject_value(
-                &at.key("hardwareAddress"),
-                error.with_hint("use the NIC's own address, as ip link shows it"),
-            );
-        }
-        return Some(InterfaceSelector::HardwareAddress(
-            address.to_ascii_lowercase(),
-        ));
+        let address = validate_mac_address(address, &at.key("hardwareAddress"), report);
+        return Some(InterfaceSelector::HardwareAddress(address));
     }
     let driver = driver.as_ref()?;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
@@ -90,6 +72,92 @@ pub(super) fn validate_interface_selector(
         );
     }
     Some(InterfaceSelector::Driver(driver.clone()))
+}
+
+/// Returns the address in lower case.
+fn validate_mac_address(
+    address: &str,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> String {
+    let octet = |part: &str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
+    let parts = address.split(':').collect::<Vec<_>>();
+    if parts.len() != 6 || !parts.iter().all(|part| octet(part)) {
+        let error = ValueError::new("is not a valid MAC address");
+        report.reject_value(
+            at,
+            error.with_hint("write the address like 52:54:00:12:34:56"),
+        );
+    } else if address == "00:00:00:00:00:00"
+        || u8::from_str_radix(parts[0], 16).is_ok_and(|first| first & 1 == 1)
+    {
+        let error = ValueError::new("must not be an all-zero or multicast MAC address");
+        report.reject_value(
+            at,
+            error.with_hint("use the NIC's own address, as ip link shows it"),
+        );
+    }
+    address.to_ascii_lowercase()
+}
+
+/// Validates an entry's `macAddress`.
+pub(super) fn validate_virtual_mac_address(
+    section: &InterfaceSection,
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Option<String> {
+    let (address, at) = (section.mac_address.as_ref()?, at.key("macAddress"));
+    if section.bond.is_none() && section.vlan.is_none() && section.bridge.is_none() {
+        let error = ValueError::new("only a bond, VLAN or bridge can be given a MAC address");
+        report.reject_key(&at, error.with_hint("to select a NIC, use hardwareAddress"));
+    }
+    Some(validate_mac_address(address, &at, report))
+}
+
+/// Validates `unmanagedInterfaces`, which must leave the machine a NIC to be reached through.
+pub(super) fn validate_unmanaged_interfaces(
+    sections: &[MemberSection],
+    interfaces: &[Interface],
+    at: &DocumentPath,
+    report: &mut ProblemReport<'_>,
+) -> Vec<InterfaceSelector> {
+    let mut selectors = Vec::new();
+    for (index, section) in sections.iter().enumerate() {
+        let at = at.index(index);
+        let fields = [&section.name, &section.hardware_address, &section.driver];
+        let Some(selector) = validate_interface_selector(fields, &at, report) else {
+            continue;
+        };
+        let selects_several = match &selector {
+            InterfaceSelector::Name(name) => name.contains(['*', '?', '[']),
+            InterfaceSelector::HardwareAddress(_) => false,
+            InterfaceSelector::Driver(_) => true,
+        };
+        let is_configured = |interface: &Interface| {
+            interface.selector == selector
+                || super::network::shadowing_interface_pattern(&interface.selector, &selector)
+                    .is_some()
+                || (interface.virtual_link.iter())
+                    .any(|link| link.member_interfaces().contains(&selector))
+        };
+        if interfaces.iter().any(is_configured) {
+            let error = ValueError::new(
+                "has no effect, because machine.network.interfaces selects the same NICs",
+            );
+            report.reject_value(
+                &at,
+                error.with_hint("remove the NICs from one of the two lists"),
+            );
+        } else if selects_several && interfaces.is_empty() {
+            let error = ValueError::new(
+                "may select every NIC, which would leave the machine without a network",
+            );
+            let hint = "list the machine's own NIC in machine.network.interfaces, such as {name: ens5, dhcp: true}";
+            report.reject_value(&at, error.with_hint(hint));
+        }
+        selectors.push(selector);
+    }
+    selectors
 }
 
 /// Validates an entry's `bond`, `vlan`, `bridge` or `vrf` settings. Returns `None` for a physical

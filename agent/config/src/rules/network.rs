@@ -89,6 +89,12 @@ pub(super) fn validate(
     let hosts = hosts.collect();
     let nameservers = validate_ips(&section.nameservers, &at.key("nameservers"), report);
     NetworkSettings {
+        unmanaged_interfaces: links::validate_unmanaged_interfaces(
+            &section.unmanaged_interfaces,
+            &interfaces,
+            &at.key("unmanagedInterfaces"),
+            report,
+        ),
         interfaces,
         ethernet: ethernet::validate(&section.ethernet, &at.key("ethernet"), report),
         nameservers,
@@ -121,6 +127,7 @@ fn validate_interface(
     let selector_fields = [&section.name, &section.hardware_address, &section.driver];
     let selector = links::validate_interface_selector(selector_fields, at, report);
     let virtual_link = links::validate_virtual_interface(&section, at, report);
+    let mac_address = links::validate_virtual_mac_address(&section, at, report);
     let options = &section.dhcp_options;
     if !section.dhcp && (!options.ipv6 || options.route_metric.is_some()) {
         let error =
@@ -174,6 +181,7 @@ fn validate_interface(
     Some(Interface {
         selector: selector?,
         virtual_link,
+        mac_address,
         dhcp: section.dhcp,
         dhcp_ipv4: true,
         dhcp_ipv6: section.dhcp_options.ipv6,

@@ -233,6 +233,7 @@ pub(super) fn new_nic(selector: InterfaceSelector) -> Interface {
     Interface {
         selector,
         virtual_link: None,
+        mac_address: None,
         dhcp: false,
         dhcp_ipv4: true,
         dhcp_ipv6: true,

@@ -23,6 +23,8 @@ pub fn is_link_local(ip: IpAddr) -> bool {
 pub struct NetworkSettings {
     /// The configured interfaces. If empty, every Ethernet interface uses DHCP.
     pub interfaces: Vec<Interface>,
+    /// The NICs that networkd does not configure, unless `interfaces` selects them.
+    pub unmanaged_interfaces: Vec<InterfaceSelector>,
     /// The NIC offloads and ring sizes. A later entry overrides an earlier entry.
     pub ethernet: Vec<EthernetSettings>,
     /// The DNS servers. If empty, the servers from DHCP are used.
@@ -75,6 +77,8 @@ pub struct Interface {
     pub selector: InterfaceSelector,
     /// The bond, VLAN, bridge or VRF to create. `None` for a physical NIC.
     pub virtual_link: Option<VirtualLink>,
+    /// The MAC address of a virtual interface, in lower case.
+    pub mac_address: Option<String>,
     /// Whether addresses come from DHCP.
     pub dhcp: bool,
     /// Whether DHCP is used for IPv4. Only a seed's `network-config` can turn this off.

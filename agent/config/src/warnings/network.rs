@@ -1,6 +1,7 @@
 //! Warnings about time servers, default routes, bond and bridge MAC addresses, and firewalled
 //! metrics ports.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -21,12 +22,13 @@ pub(super) fn network_warnings(config: &MachineConfig) -> impl Iterator<Item = S
         missing_time_servers(config),
         ambiguous_default_route(config),
         cluster_on_other_interface(config),
-        dhcp_with_generated_mac(config),
         firewalled_metrics_ports(config),
         subnets_without_allow_cluster(config),
         ineffective_restriction(config),
     ];
-    all.into_iter().flatten()
+    all.into_iter()
+        .flatten()
+        .chain(generated_mac_addresses(config))
 }
 
 /// Warns about a rule with `allowCluster: false` whose ports stay open to everyone.
@@ -138,28 +140,65 @@ fn cluster_on_other_interface(config: &MachineConfig) -> Option<String> {
     })
 }
 
-/// Warns if a bond or bridge uses DHCP with a generated MAC address. networkd generates one unless
-/// it is given a NIC's MAC address.
-fn dhcp_with_generated_mac(config: &MachineConfig) -> Option<String> {
+/// Warns about each bond or bridge whose generated MAC address appears on the network.
+fn generated_mac_addresses(config: &MachineConfig) -> Vec<String> {
     let all = &config.network().interfaces;
-    let is_nic =
-        |member: &&InterfaceSelector| !all.iter().any(|interface| interface.selector == **member);
-    let (own, nic) = all
+    let mut by_source = BTreeMap::new();
+    for interface in all
         .iter()
-        .filter(|interface| interface.dhcp)
-        .find_map(|interface| {
-            let virtual_link = interface.virtual_link.as_ref()?;
-            let first = virtual_link.member_interfaces().first().filter(is_nic)?;
-            let known = matches!(first, InterfaceSelector::HardwareAddress(_));
-            (!known && !matches!(virtual_link, VirtualLink::Vrf { .. }))
-                .then_some((&interface.selector, first))
-        })?;
-    let (own, nic) = (selector_text(own), selector_text(nic));
-    Some(format!(
-        "interface {own} in machine.network gets a generated MAC address that the DHCP server \
-         does not know: select {nic} by hardwareAddress so that {own} uses that NIC's MAC \
-         address"
-    ))
+        .filter(|one| one.dhcp || !one.addresses.is_empty())
+    {
+        if let Some(source) = source_of_generated_mac(interface, all) {
+            let entry = by_source.entry(selector_text(&source.selector));
+            entry.or_insert((source, false)).1 |= interface.dhcp;
+        }
+    }
+    let warning = |(name, (source, uses_dhcp)): (&str, (&Interface, bool))| {
+        let effect = if uses_dhcp {
+            "that the DHCP server does not know"
+        } else {
+            "that is the same on all machines whose firmware reports the same UUID"
+        };
+        let members = source
+            .virtual_link
+            .iter()
+            .flat_map(VirtualLink::member_interfaces);
+        let is_nic = |member: &&InterfaceSelector| !all.iter().any(|one| one.selector == **member);
+        let select = members.take(1).find(is_nic).map_or_else(String::new, |nic| {
+            let nic = selector_text(nic);
+            format!("select {nic} by hardwareAddress so that {name} uses that NIC's MAC address, or ")
+        });
+        format!(
+            "interface {name} in machine.network gets a generated MAC address {effect}: {select}set \
+             macAddress on {name}"
+        )
+    };
+    by_source.into_iter().map(warning).collect()
+}
+
+/// Returns the bond or bridge whose generated MAC address `interface` uses. networkd generates an
+/// address from the machine ID unless it is given one, and a VLAN has the address of its parent.
+fn source_of_generated_mac<'a>(
+    interface: &'a Interface,
+    all: &'a [Interface],
+) -> Option<&'a Interface> {
+    let parent = |child: &&Interface| match &child.virtual_link {
+        Some(VirtualLink::Vlan { link, .. }) if child.mac_address.is_none() => {
+            all.iter().find(|one| one.selector == *link)
+        }
+        _ => None,
+    };
+    let source = std::iter::successors(Some(interface), parent)
+        .take(all.len())
+        .last()?;
+    let link = source.virtual_link.as_ref()?;
+    let has_address = source.mac_address.is_some()
+        || matches!(
+            link.member_interfaces().first(),
+            Some(InterfaceSelector::HardwareAddress(_))
+        );
+    (!has_address && matches!(link, VirtualLink::Bond(_) | VirtualLink::Bridge(_)))
+        .then_some(source)
 }
 
 /// Whether the config selects the node's address, with `nodeIP` or `nodeAddress.subnets`.
@@ -389,12 +428,40 @@ mod tests {
             bridge_warnings("{hardwareAddress: '6c:4b:90:00:00:01'}"),
             ""
         );
-        let above = ", interfaces: [{name: eth0}, {name: eth0.5, vlan: {id: 5, link: eth0}}, \
-            {name: br0, bridge: {interfaces: [eth0.5]}, dhcp: true}]";
-        assert_eq!(
-            warning_text("worker", above, "controlPlaneEndpoint: api.example"),
-            ""
-        );
+    }
+
+    #[test]
+    fn generated_mac_address_is_reported_below_vlans_and_bridges_until_it_is_set() {
+        let (named, known) = ("[ens1, ens2]", "[{hardwareAddress: '52:54:00:00:00:01'}]");
+        let vlan = ", {name: v10, dhcp: true, vlan: {id: 10, link: bond0}}";
+        let bridge = ", {name: br0, dhcp: true, bridge: {interfaces: [bond0]} BRIDGE}";
+        let fixed = ", addresses: [10.0.0.5/24]";
+        for (nics, own, above, source, effect) in [
+            (named, "", vlan, "bond0", "the DHCP server does not know"),
+            (
+                known,
+                "",
+                bridge,
+                "br0",
+                "the DHCP server does not know: set macAddress",
+            ),
+            (named, fixed, "", "bond0", "the same UUID: select ens1"),
+        ] {
+            let warnings = |address: &str| {
+                let on_bond = if source == "bond0" { address } else { "" };
+                let above = above.replace(" BRIDGE", address);
+                let network = format!(
+                    ", interfaces: [{{name: bond0, bond: {{mode: 802.3ad, interfaces: {nics}}}{own}{on_bond}}}{above}]"
+                );
+                warning_text("worker", &network, "controlPlaneEndpoint: api.example")
+            };
+            let text = warnings("");
+            assert!(
+                text.starts_with(&format!("interface {source} ")) && text.contains(effect),
+                "{text}"
+            );
+            assert_eq!(warnings(", macAddress: '52:54:00:00:00:01'"), "");
+        }
     }
 
     #[test]

@@ -37,6 +37,10 @@ const CRASH_LOOP: (&str, &str) = (
     "agent/machined/src/watch/tests.rs",
     "crash_loop_condition_includes_the_log_and_exit_status",
 );
+const OWN_CHECK: (&str, &str) = (
+    "qemu-tests/tests/container_settings.rs",
+    "components_refuse_their_settings_before_anything_restarts",
+);
 const FALLBACK: (&str, &str) = (
     "agent/machined/src/fallback/tests.rs",
     "component_crashing_on_new_settings_falls_back_to_previous_settings",
@@ -261,7 +265,10 @@ pub const ROWS: &[Row] = &[
         tests: &[CORPUS, FAULTS],
     },
     Row {
-        settings: &["machine.network.interfaces"],
+        settings: &[
+            "machine.network.interfaces",
+            "machine.network.unmanagedInterfaces",
+        ],
         component: "systemd-networkd",
         immediately: "an MTU above the NIC's maximum is reduced to that maximum, and an interface that matches \
          no NIC waits for one; see `machinectl logs systemd-networkd`. If a gateway or control \
@@ -369,12 +376,12 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.kubelet.extraArgs", "machine.kubelet.extraConfig"],
         component: "kubelet",
-        immediately: "a config with unknown flags, unknown feature gates or values of the wrong type is \
-         rejected. If another value crashes kubelet three times, kubelet falls back to its \
+        immediately: "a config is rejected if it fails validation or kubelet's own check. If another \
+         value crashes kubelet three times, kubelet falls back to its \
          previous extra settings, and the condition `settings-refused` quotes the error",
         after_boot: SAME,
         when_removed: REVERTED,
-        tests: &[FLAGS, STORED_CONFIGS, FALLBACK, KUBELET, FAULTS],
+        tests: &[FLAGS, STORED_CONFIGS, OWN_CHECK, FALLBACK, KUBELET, FAULTS],
     },
     Row {
         settings: &[
@@ -384,13 +391,13 @@ pub const ROWS: &[Row] = &[
             "cluster.etcd",
         ],
         component: "kube-apiserver, kube-controller-manager, kube-scheduler, etcd",
-        immediately: "a config with unknown flags, unknown feature gates or values of the wrong type is \
-         rejected. If another value crashes a component three times, which takes a minute or two, \
+        immediately: "a config is rejected if it fails validation or the component's own check. \
+         If another value crashes a component three times, which takes a minute or two, \
          the component falls back to its previous extra settings, and the condition \
          `settings-refused` quotes the error; control planes try the new settings one at a time",
         after_boot: SAME,
         when_removed: REVERTED,
-        tests: &[FLAGS, STORED_CONFIGS, FALLBACK, PODS],
+        tests: &[FLAGS, STORED_CONFIGS, OWN_CHECK, FALLBACK, PODS],
     },
     Row {
         settings: &["cluster.virtualIP", "cluster.nodeLoadBalancer"],

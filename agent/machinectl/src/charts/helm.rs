@@ -1,11 +1,13 @@
 //! Runs the user's `helm`, without access to any cluster.
 
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use machine_cluster::file::{ChartEntry, ChartSource};
+use machine_config::unusable_content::git_leftover_error;
 use machine_config::{KubernetesVersion, ValueError};
 use machine_pki::Secret;
 use tokio::io::AsyncWriteExt;
@@ -19,6 +21,22 @@ const HELM_TIMEOUT: Duration = Duration::from_secs(180);
 const DOWNLOAD_HINT: &str = "check chart, repository and version, and that helm pull can download \
     the chart; add a private repository with helm repo add; to keep the installed charts during an \
     outage, run diff or apply with --use-stored-charts";
+
+/// Returns the absolute path of a chart's directory or archive. Does not need Helm.
+pub(crate) fn find_local_chart(path: &Path) -> Result<PathBuf, ValueError> {
+    let found = path.canonicalize().map_err(|error| {
+        let error = describe_io_error(&error);
+        ValueError::new(format!("cannot read {}: {error}", path.display()))
+            .with_hint("a chart's path is relative to the cluster file")
+    })?;
+    let mut start = Vec::new();
+    // Helm reports an archive that cannot be read.
+    if found.is_file() {
+        drop(File::open(&found).and_then(|file| file.take(100).read_to_end(&mut start)));
+    }
+    let (name, start) = (path.to_string_lossy(), String::from_utf8_lossy(&start));
+    git_leftover_error(&name, &start).map_or(Ok(found), Err)
+}
 
 /// A chart on this workstation's disk.
 pub(super) struct LocalChart<'a> {
@@ -35,17 +53,7 @@ impl<'a> LocalChart<'a> {
         kubernetes_version: KubernetesVersion,
     ) -> Result<Self, ValueError> {
         let (path, download) = match &entry.source {
-            ChartSource::Local(path) => {
-                let found = path.canonicalize().map_err(|error| {
-                    ValueError::new(format!(
-                        "cannot read {}: {}",
-                        path.display(),
-                        describe_io_error(&error)
-                    ))
-                    .with_hint("a chart's path is relative to the cluster file")
-                })?;
-                (found, None)
-            }
+            ChartSource::Local(path) => (find_local_chart(path)?, None),
             ChartSource::Remote {
                 chart,
                 repository,

@@ -1,8 +1,8 @@
 //! Compares the machines' addresses with the cluster's subnets and endpoint. The cluster file and
 //! `gen config` share these checks.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::collections::{BTreeSet, HashMap};
+use std::net::{IpAddr, SocketAddr};
 
 use machine_cluster::file::SourceLocation;
 use machine_config::{Endpoint, MachineConfig, Role};
@@ -78,6 +78,43 @@ pub fn subnet_problems(
         }
     }
     problems
+}
+
+/// Warns about each address that two machines have, such as one's static address at which the other
+/// is contacted.
+pub fn shared_ip_warnings(machines: &[MachineAddresses]) -> Vec<String> {
+    let (mut owners, mut warnings) = (HashMap::new(), Vec::new());
+    for machine in machines {
+        for ip in machine.ips.iter().filter(|ip| !ip.is_loopback()) {
+            if let Some(owner) = owners.insert(ip, &machine.name) {
+                warnings.push(machine.locate(format!(
+                    "{} and {owner} both have the IP address {ip}; compare each machine's address \
+                     with its static addresses",
+                    machine.name
+                )));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns the endpoint with the address that `machine.network.hosts` gives its name, if there is
+/// one. Of several addresses, that of a control plane comes first.
+pub fn resolve_endpoint(config: &MachineConfig, machines: &[MachineAddresses]) -> Endpoint {
+    let endpoint = config.control_plane_endpoint();
+    let name = normalize_host(endpoint.host());
+    let hosts = config.network().hosts.iter();
+    let hosts = hosts.filter(|(_, names)| names.iter().any(|known| normalize_host(known) == name));
+    let resolved = hosts.filter_map(|(ip, _)| {
+        SocketAddr::new(*ip, endpoint.port())
+            .to_string()
+            .parse()
+            .ok()
+    });
+    let resolved = resolved.min_by_key(|resolved| !is_served(resolved, machines));
+    resolved
+        .filter(|_| !is_served(endpoint, machines))
+        .unwrap_or_else(|| endpoint.clone())
 }
 
 /// Whether the endpoint is the address of one of these control planes.

@@ -1,13 +1,13 @@
 //! Adds rendered Helm charts to the configs of a cluster file. Reading the file never runs Helm.
 
 use machine_cluster::chart_record::ChartRecord;
-use machine_cluster::file::{ChartEntry, ChartState};
+use machine_cluster::file::{ChartEntry, ChartSource, ChartState};
 use machine_config::ValueError;
 
 use super::documents::InvalidFile;
 use super::{ClusterFile, invalid_file, unreadable_file};
 use crate::charts::record::{self, Chart};
-use crate::charts::{ChartRenderer, Regenerate, conflicts, helm_is_installed};
+use crate::charts::{ChartRenderer, Regenerate, conflicts, find_local_chart, helm_is_installed};
 use crate::failure::Failure;
 
 /// The part of a config's size limit that charts must leave for the cluster secrets, which grow
@@ -36,6 +36,12 @@ impl ClusterFile {
     /// Like [`Self::render_new_charts`], but only warns if Helm is not installed.
     pub(crate) fn check_charts(&mut self) -> Result<(), InvalidFile> {
         if self.wanted_charts().next().is_some() && !helm_is_installed() {
+            for entry in self.wanted_charts() {
+                if let ChartSource::Local(path) = &entry.source {
+                    find_local_chart(path)
+                        .map_err(|error| invalid_file(&self.path, vec![entry.problem(error)]))?;
+                }
+            }
             self.config_warnings
                 .insert("the charts were not checked, because helm is not installed".to_owned());
             return Ok(());

@@ -10,6 +10,7 @@ use machine_cluster::plan::MOVE_ENDPOINT_HINT;
 use machine_config::{ConfigValidationErrors, MachineConfig, ValueError};
 
 use super::addresses::{self, MachineAddresses, normalize_host};
+use super::identities::IdentityOwners;
 use super::machine_warnings::MachineWarnings;
 use crate::client::target::target_of;
 
@@ -24,6 +25,7 @@ pub(super) struct ClusterChecks {
     pub(super) machine_warnings: MachineWarnings,
     static_ip_owners: HashMap<IpAddr, String>,
     address_owners: HashMap<(String, u16), String>,
+    identities: IdentityOwners,
     etcd_members: usize,
 }
 
@@ -46,6 +48,8 @@ impl ClusterChecks {
             );
         }
         self.check_unique_addresses(machine, config);
+        self.identities.add(config);
+        self.warnings.extend(bracketed_address_warning(machine));
         if machine.role.holds_ca_keys()
             && machine
                 .cluster_ip()
@@ -82,7 +86,12 @@ impl ClusterChecks {
                 "{problem}; for a new cluster, choose another range in cluster.networking"
             ));
         }
-        let endpoint = config.control_plane_endpoint();
+        let shared = self
+            .identities
+            .warnings()
+            .chain(addresses::shared_ip_warnings(machines));
+        warnings.extend(shared.map(|warning| definition.scrub(warning)));
+        let endpoint = &addresses::resolve_endpoint(config, machines);
         warnings.extend(addresses::endpoint_role_warning(endpoint, machines));
         warnings.extend(addresses::endpoint_port_warning(endpoint, machines));
         if addresses::is_served(endpoint, machines)
@@ -162,6 +171,27 @@ pub fn removed_machine_at(
     find(MachineState::Present)
         .is_none()
         .then(|| removed.name.clone())
+}
+
+/// An address in brackets counts as forwarded, like an address with a port. Reading it as the
+/// machine's own would change the configs of existing clusters.
+fn bracketed_address_warning(machine: &MachineEntry) -> Option<String> {
+    let inner = machine
+        .address
+        .as_deref()?
+        .strip_prefix('[')?
+        .strip_suffix(']')?;
+    let ip = inner
+        .parse::<IpAddr>()
+        .ok()
+        .filter(|ip| !ip.is_loopback())?;
+    (machine.role.holds_ca_keys() && machine.node_ip.is_none()).then(|| {
+        format!(
+            "{}: the address of {} is in brackets, so the other machines do not get it for their \
+             firewalls and their lists of control planes; write address: {ip}",
+            machine.location, machine.name
+        )
+    })
 }
 
 fn minor_of(config: &MachineConfig) -> u16 {

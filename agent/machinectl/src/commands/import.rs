@@ -88,6 +88,9 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
             &ExistingConfigs::default(),
         )?;
         print_import_findings(&imported);
+        for warning in machine_config::warnings(&parse_imported_config(&imported)?) {
+            crate::tell!("warning: {warning}");
+        }
         return files::print_to_stdout(&imported.config);
     }
     // Import once with a placeholder cluster ID, to report problems before any secrets or files are

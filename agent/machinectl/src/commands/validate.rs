@@ -202,7 +202,10 @@ fn collect_warnings(
     let same_cluster =
         |other: &&ConfigDocument| other.bundle.config.cluster_id() == config.cluster_id();
     for other in earlier.iter().filter(same_cluster) {
-        for what in machine_config::duplicate_hostname_and_ips(config, &other.bundle.config) {
+        let mut shared = machine_config::duplicate_hostname_and_ips(config, &other.bundle.config);
+        let identities = [config, &other.bundle.config].map(machine_config::hardware_identities);
+        shared.extend(identities[0].intersection(&identities[1]).cloned());
+        for what in shared {
             let path = other.path.display();
             found.push(format!(
                 "{what} is also used by the machine config {path}, but must be unique to each \

@@ -15,7 +15,7 @@ use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::observed::ObservedUnit;
 use machine_plan::render::{ETCD_DATA_DIR, VOLUMES_FILE};
 use machine_plan::storage::disks::{
-    Disk, VolumeLocation, any_disk_matches, locate_encrypted_volume, locate_volume,
+    Disk, VolumeLocation, locate_encrypted_volume, locate_volume, volume_candidates,
 };
 use machine_plan::storage::layout::SystemVolume;
 use rustix::fs::{major, minor};
@@ -107,7 +107,7 @@ async fn find_and_mount(
     let (disks, disk) = loop {
         let disks = disks::list_disks().await?;
         let disk = disks::resolve_selector_path(&wanted.disk);
-        if any_disk_matches(&disks, &disk) || Instant::now() >= deadline {
+        if volume_candidates(&disks, &disk).next().is_some() || Instant::now() >= deadline {
             break (disks, disk);
         }
         tokio::time::sleep(Duration::from_millis(500)).await;

@@ -33,7 +33,10 @@ pub(super) fn virtual_interface_files(network: &NetworkSettings) -> Vec<Rendered
             continue;
         };
         let path = NETDEV_PATH_PARTS.join(name);
-        files.push(RenderedFile::world_readable(path, netdev_text(name, kind)));
+        files.push(RenderedFile::world_readable(
+            path,
+            netdev_text(name, kind, interface.mac_address.as_deref()),
+        ));
         let has_own_entry = |selector: &InterfaceSelector| {
             network
                 .interfaces
@@ -83,13 +86,16 @@ const fn networkd_kind(kind: &VirtualLink) -> &'static str {
     }
 }
 
-fn netdev_text(name: &str, kind: &VirtualLink) -> String {
+fn netdev_text(name: &str, kind: &VirtualLink, mac_address: Option<&str>) -> String {
     let mut text = String::from("[NetDev]\n");
     push_key_value(&mut text, "Name", name);
     push_key_value(&mut text, "Kind", networkd_kind(kind).to_ascii_lowercase());
     // Otherwise networkd derives a MAC address from the interface name and the machine ID, and DHCP
     // assigns a different IP address than it gives to the NIC.
-    if let Some(InterfaceSelector::HardwareAddress(address)) = kind.member_interfaces().first()
+    if let Some(address) = mac_address {
+        push_key_value(&mut text, "MACAddress", address);
+    } else if let Some(InterfaceSelector::HardwareAddress(address)) =
+        kind.member_interfaces().first()
         && !matches!(kind, VirtualLink::Vrf { .. })
     {
         push_key_value(&mut text, "MACAddress", address);
@@ -128,6 +134,33 @@ fn member_network_text(
     name: &str,
     mtu: Option<u32>,
 ) -> String {
+    let mut text = nic_match_section(nic);
+    if let Some(mtu) = mtu {
+        push_section_header(&mut text, "Link");
+        push_key_value(&mut text, "MTUBytes", mtu);
+    }
+    push_section_header(&mut text, "Network");
+    push_key_value(&mut text, networkd_kind(kind), name);
+    push_key_value(&mut text, "LinkLocalAddressing", "no");
+    text
+}
+
+/// Renders a `.network` file for each entry of `unmanagedInterfaces`. The names sort after those of
+/// the configured interfaces, and before the image's default file.
+pub(super) fn unmanaged_interface_files(network: &NetworkSettings) -> Vec<RenderedFile> {
+    let file = |(index, nic)| {
+        let path = format!("/etc/systemd/network/10-machined-unmanaged-{index:02}.network");
+        RenderedFile::world_readable(path, nic_match_section(nic) + "\n[Link]\nUnmanaged=yes\n")
+    };
+    network
+        .unmanaged_interfaces
+        .iter()
+        .enumerate()
+        .map(file)
+        .collect()
+}
+
+fn nic_match_section(nic: &InterfaceSelector) -> String {
     let mut text = String::from("[Match]\n");
     match nic {
         InterfaceSelector::Name(name) => push_key_value(&mut text, "Name", name),
@@ -137,12 +170,5 @@ fn member_network_text(
         InterfaceSelector::Driver(driver) => push_key_value(&mut text, "Driver", driver),
     }
     push_key_value(&mut text, "Type", "ether");
-    if let Some(mtu) = mtu {
-        push_section_header(&mut text, "Link");
-        push_key_value(&mut text, "MTUBytes", mtu);
-    }
-    push_section_header(&mut text, "Network");
-    push_key_value(&mut text, networkd_kind(kind), name);
-    push_key_value(&mut text, "LinkLocalAddressing", "no");
     text
 }

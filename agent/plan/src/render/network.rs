@@ -23,6 +23,7 @@ pub fn network_files(network: &NetworkSettings) -> Vec<RenderedFile> {
             interface_file(interface, network),
         ));
     }
+    files.extend(links::unmanaged_interface_files(network));
     let mut resolve = String::new();
     if !network.nameservers.is_empty() {
         push_key_value(&mut resolve, "DNS", join_with_spaces(&network.nameservers));

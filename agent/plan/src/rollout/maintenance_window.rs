@@ -60,17 +60,33 @@ impl MaintenanceWindow {
         openings.find(|time| self.is_open_at(*time)).unwrap_or(now)
     }
 
-    /// Returns a warning if the time range could have been meant as cron weekdays, such as `1-5`.
-    pub fn cron_weekday_warning(&self) -> Option<String> {
-        let (from, to) = self.text.split(' ').next()?.split_once('-')?;
-        let (from, to) = (cron_day(from)?, cron_day(to)?);
-        let (start, end) = (
-            format_time(self.begins),
-            format_time((self.begins + self.lasts) % MINUTES_PER_DAY),
-        );
-        Some(format!(
-            "--maintenance-window '{self}' means {start} to {end} every day. For days of the week, write '{from}-{to}'"
-        ))
+    /// Returns a warning if the time range was probably meant in another way: `1-5` as cron's
+    /// weekdays, or `9-5` as office hours.
+    pub fn ambiguity_warning(&self) -> Option<String> {
+        let end = (self.begins + self.lasts) % MINUTES_PER_DAY;
+        let (from, to) = (format_time(self.begins), format_time(end));
+        let first = self.text.split(' ').next()?.split_once('-');
+        if let Some((first, last)) =
+            first.and_then(|(first, last)| cron_day(first).zip(cron_day(last)))
+        {
+            return Some(format!(
+                "the maintenance window '{self}' means {from} to {to} every day. For days of the \
+                 week, write '{first}-{last}'"
+            ));
+        }
+        let times = self
+            .text
+            .split(' ')
+            .find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
+        // Someone who uses the 24-hour clock writes 05:00.
+        let is_twelve_hour = times.split_once('-')?.1.split(':').next()?.len() == 1;
+        (is_twelve_hour && end > 0 && end < self.begins && self.begins < 13 * 60).then(|| {
+            format!(
+                "the maintenance window '{self}' means {from} to {to} on the next day. For the \
+                 afternoon, write '{from}-{}'",
+                format_time(end + 12 * 60)
+            )
+        })
     }
 }
 
@@ -292,11 +308,11 @@ mod tests {
     }
 
     #[test]
-    fn bare_numbers_that_could_be_cron_days_get_a_warning() {
+    fn ranges_that_could_be_cron_days_or_office_hours_get_a_warning() {
         let warning = |text: &str| {
             text.parse::<MaintenanceWindow>()
                 .unwrap()
-                .cron_weekday_warning()
+                .ambiguity_warning()
         };
         let cron = warning("1-5").unwrap();
         assert!(
@@ -306,6 +322,13 @@ mod tests {
         assert_eq!(
             [warning("01:00-05:00"), warning("Sat 1-5"), warning("22-6")],
             [None, None, None]
+        );
+        for office in ["Mon-Fri 9-5", "9-5", "Sat 8:30-5:00 +01:00"] {
+            assert!(warning(office).unwrap().contains("-17:00'"), "{office}");
+        }
+        assert_eq!(
+            [warning("Mon 09:00-05:00"), warning("Mon 9am-5pm")],
+            [None, None]
         );
     }
 

@@ -13,7 +13,10 @@ pub use install::{MIN_INSTALL_DISK_BYTES, choose_install_disk};
 pub(crate) use install::{UnknownDataPolicy, choose_system_disk};
 pub use selector::{DiskSelectionError, any_disk_matches};
 pub(crate) use selector::{find_single_disk, matches_selector, refusal_with_disk_list};
-pub use volumes::{UNFINISHED_VOLUME_NAME, VolumeLocation, locate_encrypted_volume, locate_volume};
+pub use volumes::{
+    UNFINISHED_VOLUME_NAME, VolumeLocation, locate_encrypted_volume, locate_volume,
+    volume_candidates,
+};
 
 /// The reason why a disk with a mounted file system is unusable.
 pub const DISK_IN_USE_REASON: &str = "the disk is in use";

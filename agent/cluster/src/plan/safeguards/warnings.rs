@@ -1,9 +1,13 @@
-//! Warns about steps that are held back, and about `rollout` fields that have no effect on the plan.
+//! Warns about steps that are held back, settings that were not checked, and `rollout` fields that have
+//! no effect on the plan.
+
+use std::collections::BTreeMap;
 
 use machine_plan::formats::api_states::RolloutPhase;
 
 use super::{Findings, Review};
 use crate::plan::{Action, Step};
+use crate::survey::ConfigState;
 
 impl Review<'_> {
     pub(super) fn warn_about_held_workers(&self, found: &mut Findings) {
@@ -36,6 +40,23 @@ impl Review<'_> {
                            differ from rollout.waitFor; to use the file's gates, run machinectl \
                            rollout abort, then machinectl apply";
             found.warn(warning.to_owned());
+        }
+    }
+
+    pub(super) fn warn_about_unchecked_settings(&self, found: &mut Findings) {
+        let mut machines_by_warning: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (machine, configured) in self.inputs.update_order() {
+            if let ConfigState::Differs(difference) = &configured.config {
+                for warning in &difference.not_checked {
+                    machines_by_warning
+                        .entry(warning)
+                        .or_default()
+                        .push(&machine.name);
+                }
+            }
+        }
+        for (warning, machines) in machines_by_warning {
+            found.warn(format!("{}: {warning}", machines.join(", ")));
         }
     }
 

@@ -31,8 +31,39 @@ pub(super) fn check_config_file_content(
         for authenticator in entries(root, "jwt") {
             check_jwt_authenticator(&authenticator)?;
         }
+        if let Some(anonymous) = root.get("anonymous").filter(|node| !node.is_null()) {
+            check_probes_are_allowed(anonymous, &entries(anonymous, "conditions"))?;
+        }
     }
     Ok(())
+}
+
+/// Checks that kubelet and the load balancers can probe the API server, which they do without
+/// credentials. The API server starts without that access, so its own check cannot find this mistake.
+fn check_probes_are_allowed(
+    anonymous: &YamlNode,
+    conditions: &[YamlNode],
+) -> Result<(), ValueError> {
+    let enabled = anonymous.get("enabled").and_then(YamlNode::text);
+    let is_enabled =
+        enabled.is_some_and(|text| ["true", "yes", "on", "y"].contains(&&*text.to_lowercase()));
+    let is_listed = |path| {
+        let mut paths = conditions.iter().filter_map(|one| one.get("path")?.text());
+        conditions.is_empty() || paths.any(|listed| listed == path)
+    };
+    let mut probes = ["/livez", "/readyz"].into_iter();
+    match probes.find(|path| !is_enabled || !is_listed(*path)) {
+        None => Ok(()),
+        Some(path) => Err(ValueError::new(format!(
+            "line {} of the authentication configuration does not allow anonymous access to \
+             {path}, so the API server would fail its health probes",
+            anonymous.place.line
+        ))
+        .with_hint(
+            "set anonymous.enabled to true, and add {path: /livez} and {path: /readyz} to \
+             anonymous.conditions",
+        )),
+    }
 }
 
 /// Checks that an admission plugin's config file exists. A relative path is resolved against the

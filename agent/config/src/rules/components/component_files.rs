@@ -88,6 +88,23 @@ pub(super) const SCHEDULER_FILE_SPEC: ConfigFileSpec = ConfigFileSpec {
     ],
 };
 
+/// Returns the name of the config field that holds the file which a component's `flag` refers to.
+#[must_use]
+pub fn config_file_field(flag: &str) -> Option<&'static str> {
+    let specs = [
+        &AUDIT_POLICY_FILE_SPEC,
+        &ADMISSION_FILE_SPEC,
+        &AUTHENTICATION_FILE_SPEC,
+        &AUTHORIZATION_FILE_SPEC,
+        &TRACING_FILE_SPEC,
+        &SCHEDULER_FILE_SPEC,
+    ];
+    specs
+        .iter()
+        .find(|spec| spec.flag == flag)
+        .map(|spec| spec.field)
+}
+
 /// The settings that are merged into the scheduler's config file. With a config file, the scheduler
 /// ignores its kubeconfig flag.
 const SCHEDULER_OVERRIDES: &str =

@@ -10,7 +10,7 @@ use super::flag_tables::{
     KUBELET_FIELDS_BY_FIRST_MINOR, MANAGED_KUBELET_FIELDS, NEW_CONFIG_KUBELET_FIELDS_BY_FIRST_MINOR,
 };
 use super::{fields, known, kubelet_fields, kubelet_values, sections};
-use crate::document::{ArgSection, KubeletSection, TaintSection};
+use crate::document::{KubeletSection, TaintSection};
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
@@ -29,16 +29,6 @@ pub(in crate::rules) fn validate(
         &section.extra_config,
         &at.key("extraConfig"),
         version,
-        report,
-    );
-    let reserves_resources = |arg: &ArgSection| {
-        let named = ["kube-reserved", "system-reserved", "reserved-cpus"];
-        named.contains(&arg.name.as_str()) && !arg.value.is_empty()
-    };
-    kubelet_values::validate_extra_config_values(
-        &section.extra_config,
-        section.extra_args.iter().any(reserves_resources),
-        &at.key("extraConfig"),
         report,
     );
     for (key, value) in &section.node_labels {
@@ -69,6 +59,7 @@ pub(in crate::rules) fn validate(
         version,
         report,
     );
+    kubelet_values::validate_values(&section.extra_config, &extra_args, at, report);
     let is_persistent = |path: &std::path::Path| path.starts_with("/var");
     args::validate_arg_files_exist(
         &extra_args,

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
+use super::kubelet_flags;
 use crate::path::DocumentPath;
 use crate::problem::ValueError;
 use crate::report::ProblemReport;
 use crate::rules::duration;
+use crate::types::Arg;
 
 /// The enum fields, each with its allowed values.
 const ENUM_FIELDS: [(&str, &[&str]); 6] = [
@@ -56,26 +58,33 @@ const QUANTITY_HINT: &str = "use a quantity such as 500Mi or 2G, without a trail
 /// A field's name, the key of its invalid map entry if there is one, and the error.
 type KubeletFieldError = (&'static str, Option<String>, ValueError);
 
-/// Validates the values in kubelet's `extraConfig`. `reserved_by_flags` is true if kubelet's
-/// arguments reserve CPUs.
-pub(super) fn validate_extra_config_values(
-    config: &Map<String, Value>,
-    reserved_by_flags: bool,
+/// Validates the values that kubelet gets from `extraConfig` and from the flags that override it.
+/// `at` is the path of the `kubelet` section.
+pub(super) fn validate_values(
+    extra_config: &Map<String, Value>,
+    flags: &[Arg],
     at: &DocumentPath,
     report: &mut ProblemReport<'_>,
 ) {
+    let mut config = extra_config.clone();
+    config.extend(kubelet_flags::fields_set_by_flags(flags));
+    let config = &config;
+    let flag_path = |field: &str| {
+        let index = kubelet_flags::index_of_flag(flags, field)?;
+        Some(at.key("extraArgs").index(index).key("value"))
+    };
     let mut errors = enum_errors(config);
     errors.extend(authorization_error(config));
     errors.extend(eviction_errors(config));
     errors.extend(quantity_errors(config));
-    errors.extend(cpu_reservation_error(config, reserved_by_flags));
+    errors.extend(cpu_reservation_error(config));
     errors.extend(image_gc_threshold_error(config));
     errors.extend(image_gc_age_error(config));
     errors.extend(pod_errors(config));
     for (field, entry, error) in errors {
-        let at = at.key(field);
+        let at = at.key("extraConfig").key(field);
         let at = entry.map_or(at.clone(), |entry| at.key(&entry));
-        report.reject_unless_stored_config(&at, error);
+        report.reject_unless_stored_config(&flag_path(field).unwrap_or(at), error);
     }
     let servers = config.get("clusterDNS").and_then(Value::as_array);
     for (index, server) in servers.into_iter().flatten().enumerate() {
@@ -87,7 +96,8 @@ pub(super) fn validate_extra_config_values(
             let error = error.with_hint(
                 "use an address such as 169.254.20.10, or remove the field to use the cluster DNS",
             );
-            report.reject_unless_stored_config(&at.key("clusterDNS").index(index), error);
+            let at = at.key("extraConfig").key("clusterDNS").index(index);
+            report.reject_unless_stored_config(&flag_path("clusterDNS").unwrap_or(at), error);
         }
     }
 }
@@ -220,10 +230,7 @@ fn quantity_errors(config: &Map<String, Value>) -> Vec<KubeletFieldError> {
     errors
 }
 
-fn cpu_reservation_error(
-    config: &Map<String, Value>,
-    reserved_by_flags: bool,
-) -> Option<KubeletFieldError> {
+fn cpu_reservation_error(config: &Map<String, Value>) -> Option<KubeletFieldError> {
     const RESERVED: &str = "reservedSystemCPUs";
     let set = string_field(config, RESERVED).unwrap_or_default();
     if !set.is_empty() && !is_cpu_set(set) {
@@ -235,10 +242,8 @@ fn cpu_reservation_error(
         let some = |amount: &str| !amount.trim_matches(['0', '.', 'm']).is_empty();
         string_entries(config, field).any(|(name, amount)| name == "cpu" && some(amount))
     };
-    let reserves_cpu = reserved_by_flags
-        || !set.is_empty()
-        || reserves_cpu("systemReserved")
-        || reserves_cpu("kubeReserved");
+    let reserves_cpu =
+        !set.is_empty() || reserves_cpu("systemReserved") || reserves_cpu("kubeReserved");
     let field = "cpuManagerPolicy";
     (string_field(config, field) == Some("static") && !reserves_cpu).then(|| {
         let error = ValueError::new("the static CPU manager policy requires reserved CPUs");

@@ -186,6 +186,10 @@ pub(super) async fn compare_config(
             .map(|text| cluster.file.definition.scrub(text))
             .collect(),
         drift: describe_drift(&stored.generations, unconfirmed),
+        not_checked: (response.diff.lines())
+            .filter_map(|line| line.strip_prefix(machined_proto::NOT_CHECKED_PREFIX))
+            .map(|text| cluster.file.definition.scrub(text.to_owned()))
+            .collect(),
     }))
 }
 

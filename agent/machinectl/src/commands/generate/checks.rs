@@ -11,6 +11,7 @@ use machine_config::{ClusterSecrets, ConfigBundle, Endpoint, Role};
 use crate::args::GenConfigArgs;
 use crate::cluster_file::addresses::{self, MachineAddresses};
 use crate::cluster_file::config_dir::read_valid_configs_in_dir;
+use crate::cluster_file::identities::IdentityOwners;
 use crate::failure::Failure;
 
 /// Prints the warnings for the generated configs. A warning that applies to several configs is
@@ -23,9 +24,13 @@ pub(super) fn print_config_warnings(
     let configs = documents
         .iter()
         .filter_map(|node| machine_config::parse_and_validate(node.config.as_bytes()).ok());
+    let mut identities = IdentityOwners::default();
+    let configs = configs.inspect(|bundle| identities.add(&bundle.config));
     let all = configs.flat_map(|bundle| machine_config::warnings(&bundle.config));
     let mut lines: BTreeSet<String> = all.chain(members).collect();
+    lines.extend(identities.warnings());
     for node in documents {
+        lines.extend(node.patch_warnings.iter().cloned());
         lines.extend(machine_config::variables::variable_warnings(&node.config));
     }
     let ipv6 = |text: &String| text.matches(':').count() > 1;

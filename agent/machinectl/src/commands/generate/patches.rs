@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use machine_cluster::file::split_field_path;
+use machine_cluster::file::{FileUse, split_field_path};
 use machine_config::generate::{ConfigPatch, NodeHostnameAndRole};
 use machine_pki::Secret;
 
 use crate::args::GenConfigArgs;
 use crate::failure::Failure;
-use crate::files;
+use crate::secrets_file::{DecryptedFile, SecretsKeyArgs};
 
 /// Builds the config patches from `--manifest`, `--set-file` and `--patch [MACHINE=]FILE`, where
 /// MACHINE is a hostname or a role.
@@ -21,7 +21,7 @@ pub(super) fn read_patches(
         let texts: Result<Vec<_>, _> = args
             .manifests
             .iter()
-            .map(|path| files::read_text(path))
+            .map(|path| read_included(path, FileUse::Manifest))
             .collect();
         let manifests = serde_json::json!({ "cluster": { "extraManifests": texts? } });
         patches.push(ConfigPatch {
@@ -40,7 +40,7 @@ pub(super) fn read_patches(
                     ),
             );
         };
-        let value = serde_json::Value::from(files::read_text(Path::new(path))?);
+        let value = serde_json::Value::from(read_included(Path::new(path), FileUse::Value)?);
         let keys = split_field_path(field).into_iter().rev();
         let patch = keys.fold(value, |value, key| serde_json::json!({ key: value }));
         patches.push(ConfigPatch {
@@ -86,11 +86,38 @@ pub(super) fn read_patches(
             .unwrap_or(path);
         patches.push(ConfigPatch {
             name: path.to_owned(),
-            text: Secret::new(files::read_text(Path::new(path))?),
+            text: Secret::new(read_included(Path::new(path), FileUse::Yaml)?),
             target: selector,
         });
     }
     Ok(patches)
+}
+
+/// Reads a file as a cluster file reads its includes. The file may also be a pipe.
+fn read_included(path: &Path, file_use: FileUse) -> Result<String, Failure> {
+    let (file, name) = (
+        DecryptedFile::read(path, &SecretsKeyArgs::default())?,
+        path.display(),
+    );
+    let text = std::str::from_utf8(&file.bytes).map_err(|_| {
+        Failure::usage(format!(
+            "cannot read {name}: the file is not UTF-8 or UTF-16 text"
+        ))
+    })?;
+    let mut warnings = Vec::new();
+    let text = file_use.convert(&name.to_string(), text, &mut warnings);
+    if file.is_encrypted() {
+        warnings.push(format!(
+            "{name} is encrypted, but the generated configs contain its clear text"
+        ));
+    }
+    for warning in warnings {
+        crate::tell!("warning: {warning}");
+    }
+    text.map_err(|error| Failure {
+        next: error.hint,
+        ..Failure::refused(error.message)
+    })
 }
 
 const ROLES: [&str; 3] = ["controlplane", "worker", "etcd"];

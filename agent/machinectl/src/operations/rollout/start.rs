@@ -90,7 +90,7 @@ pub(crate) async fn start(
         .options
         .hours
         .iter()
-        .filter_map(machine_plan::rollout::MaintenanceWindow::cron_weekday_warning)
+        .filter_map(machine_plan::rollout::MaintenanceWindow::ambiguity_warning)
     {
         crate::tell!("warning: {warning}");
     }

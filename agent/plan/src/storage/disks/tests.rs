@@ -274,6 +274,32 @@ fn system_partitions_are_never_used_as_data_volumes() {
 }
 
 #[test]
+fn volume_selector_skips_system_disks_and_still_needs_a_single_match() {
+    let wanted = DataVolume {
+        name: "data".to_owned(),
+        disk: selector_with(|wish| wish.model = Some("Acme X1".to_owned())),
+        mount_path: "/var/mnt/data".to_owned(),
+        bytes: None,
+        erase: true,
+    };
+    let all = [
+        disk("/dev/a", "1", 480, DiskContents::Installation),
+        disk("/dev/b", "2", 480, DiskContents::DamagedInstallation),
+        disk("/dev/c", "3", 480, DiskContents::Empty),
+        disk("/dev/d", "4", 480, DiskContents::Empty),
+    ];
+    for locate in [locate_volume, locate_encrypted_volume] {
+        assert_eq!(
+            locate(&all[..3], &wanted),
+            Ok(VolumeLocation::ToCreate(&all[2]))
+        );
+        for disks in [&all[..1], &all[..2], &all] {
+            assert!(locate(disks, &wanted).is_err(), "{disks:?}");
+        }
+    }
+}
+
+#[test]
 fn multipath_disk_is_selected_by_any_of_its_device_paths() {
     let all = [Disk {
         other_paths: vec!["/dev/sdb".to_owned()],

@@ -1,8 +1,10 @@
 //! Finds the partition of a data volume, or the disk on which to create the volume.
 
-use machine_config::{DataVolume, is_system_partition};
+use machine_config::{DataVolume, DiskSelector, is_system_partition};
 
-use super::selector::{DiskSelectionError, find_single_disk, refusal_with_disk_list};
+use super::selector::{
+    DiskSelectionError, find_single_disk, matches_selector, refusal_with_disk_list,
+};
 use super::{Disk, DiskContents, DiskPartition};
 
 /// The location of a data volume: an existing partition, or the disk on which to create the volume.
@@ -42,13 +44,37 @@ impl VolumeLocation<'_> {
     }
 }
 
+/// Returns the disks that match a volume's selector. System disks do not count, so that a size or a
+/// model may also fit them.
+pub fn volume_candidates<'a>(
+    disks: &'a [Disk],
+    selector: &DiskSelector,
+) -> impl Iterator<Item = &'a Disk> {
+    let fits = |disk: &&Disk| !disk.contents.is_installation() && matches_selector(selector, disk);
+    disks.iter().filter(fits)
+}
+
+fn find_volume_disk<'a>(
+    disks: &'a [Disk],
+    selector: &DiskSelector,
+) -> Result<&'a Disk, DiskSelectionError> {
+    match volume_candidates(disks, selector)
+        .collect::<Vec<_>>()
+        .as_slice()
+    {
+        [disk] => Ok(disk),
+        // The error lists the matches. If only a system disk matches, the caller explains why it is refused.
+        _ => find_single_disk(disks, selector),
+    }
+}
+
 /// Finds the partition of a data volume, or the disk on which to create it. `wanted.disk.path` must
 /// be the device itself, not a symlink.
 pub fn locate_volume<'a>(
     disks: &'a [Disk],
     wanted: &DataVolume,
 ) -> Result<VolumeLocation<'a>, DiskSelectionError> {
-    let disk = find_single_disk(disks, &wanted.disk)?;
+    let disk = find_volume_disk(disks, &wanted.disk)?;
     // A volume's disk has exactly one partition. On a disk with more, a system partition's name
     // belongs to an OS installation and not to a volume.
     let is_system = |partition: &DiskPartition| {
@@ -93,7 +119,7 @@ pub fn locate_encrypted_volume<'a>(
     disks: &'a [Disk],
     wanted: &DataVolume,
 ) -> Result<VolumeLocation<'a>, DiskSelectionError> {
-    let disk = find_single_disk(disks, &wanted.disk)?;
+    let disk = find_volume_disk(disks, &wanted.disk)?;
     match disk.partitions.as_slice() {
         [only] if only.name == wanted.name => Ok(VolumeLocation::Existing(only)),
         [only] if only.name == UNFINISHED_VOLUME_NAME && disk.unusable.is_none() => {

@@ -7,6 +7,10 @@ machine:
     interfaces:
     - name: eth0
       addresses: [192.0.2.10/24]
+    - name: br0
+      bridge: {interfaces: [eth1]}
+      macAddress: "52:54:00:00:00:0A"
+    unmanagedInterfaces: [{driver: ena}]
 cluster:
   name: demo
   id: 3f0c1d2e4b5a69788796a5b4c3d2e1f0
