@@ -209,7 +209,10 @@ assemble() {
     ln -s ../usr/lib/os-release "$etc/os-release"
     ln -s ../proc/self/mounts "$etc/mtab"
     ln -s ../run/systemd/resolve/stub-resolv.conf "$etc/resolv.conf"
-    mkdir -p "$etc"/{cni/net.d,containerd,haproxy,keepalived,kubernetes,systemd/network,modules-load.d,sysctl.d}
+    mkdir -p "$etc"/{cni/net.d,containerd,haproxy,keepalived,kubernetes,systemd/network,modules-load.d,sysctl.d,udev}
+    # Add-ons mount Kubernetes' default directory for FlexVolume drivers, and Calico's operator writes to it.
+    mkdir -p "$root/usr/libexec/kubernetes/kubelet-plugins/volume"
+    ln -s ../../../../../var/lib/kubelet/volumeplugins "$root/usr/libexec/kubernetes/kubelet-plugins/volume/exec"
     ln -s usr/share/factory/etc "$root/etc"
     systemd-sysusers --root="$root" 2>/dev/null
     run_program "$root/usr/sbin/ldconfig" -r "$root"

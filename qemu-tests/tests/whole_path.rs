@@ -83,6 +83,7 @@ fn new_machine_bootstraps_runs_workloads_and_survives_power_cuts() -> anyhow::Re
     )?;
     workloads_run(home, &kubeconfig)?;
     addon_pods_run(&kubeconfig, &mut machine)?;
+    check_host_paths(&mut machine)?;
     // Only pods may swap. System services and their keys must never be written to disk.
     let limit = "cat /sys/fs/cgroup/system.slice/memory.swap.max; cat /proc/swaps";
     let limit = machine.sh(limit, 30)?;
@@ -327,5 +328,28 @@ fn addon_pods_run(kubeconfig: &Path, machine: &mut Machine) -> anyhow::Result<()
 fn check_second_bootstrap_is_rejected(home: &Path, node: &str) -> anyhow::Result<()> {
     let refused = machinectl_fails(home, &["bootstrap", "-n", node], 60)?;
     ensure!(refused.stderr.contains("bootstrap"), "{}", refused.stderr);
+    Ok(())
+}
+
+/// Checks that each path exists, or that kubelet or containerd could create the path.
+fn check_host_paths(machine: &mut Machine) -> anyhow::Result<()> {
+    let rows = include_str!("whole_path/host_paths.tsv").lines();
+    let rows: Vec<_> = (rows.filter(|row| !row.starts_with('#')))
+        .filter_map(|row| row.split_once('\t'))
+        .collect();
+    let writable = "test -w $(dirname $p)";
+    let creatable = "{ d=$p; until test -e $d -o -L $d; do d=$(dirname $d); done; test -w $d; }";
+    for (kind, test) in [
+        ("Directory\t", "test -d $p".to_owned()),
+        ("DirectoryOrCreate\t", format!("test -d $p || {creatable}")),
+        ("FileOrCreate\t", format!("test -f $p || {writable}")),
+    ] {
+        let paths = rows.iter().filter(|(_, rest)| rest.starts_with(kind));
+        let paths: Vec<_> = paths.map(|(path, _)| *path).collect();
+        ensure!(!paths.is_empty(), "no path has the type {kind}");
+        let script = format!("for p in {}; do {test} || echo $p; done", paths.join(" "));
+        let missing = machine.sh(&script, 120)?;
+        ensure!(missing.trim().is_empty(), "the image lacks {missing}");
+    }
     Ok(())
 }

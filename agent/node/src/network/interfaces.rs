@@ -133,6 +133,22 @@ pub(crate) fn host_interface_addresses() -> impl Iterator<Item = (String, IpNet)
     })
 }
 
+/// Returns the IPv4 addresses of networkd's current DHCP leases.
+pub(crate) fn dhcp_leased_addresses() -> Vec<String> {
+    let leases = std::fs::read_dir("/run/systemd/netif/leases")
+        .into_iter()
+        .flatten();
+    let texts = leases.filter_map(|lease| std::fs::read_to_string(lease.ok()?.path()).ok());
+    let address = |text: String| {
+        Some(
+            text.lines()
+                .find_map(|line| line.strip_prefix("ADDRESS="))?
+                .to_owned(),
+        )
+    };
+    texts.filter_map(address).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::read_to_string;

@@ -9,6 +9,8 @@ use ipnet::{IpAdd, IpNet};
 use machine_config::MachineConfig;
 use serde::{Serialize, Serializer};
 
+use crate::facts::HostFacts;
+
 /// The name of the WireGuard device. Interfaces named `cni*` never supply a node IP.
 pub const TUNNEL_DEVICE: &str = "cni-wg";
 
@@ -35,7 +37,24 @@ const TUNNEL_OVERHEAD: u32 = 80;
 /// The MTU that is assumed for an interface whose MTU is unknown.
 const ETHERNET_MTU: u32 = 1500;
 
-/// Returns the MTU of new pods and of the tunnel device, given the MTU of the node IP's interface.
+/// The largest packet that Azure's network is reported to carry without fragmenting it. Azure drops
+/// fragments that arrive out of order.
+const AZURE_PATH_MTU: u32 = 1400;
+
+/// Returns the size of the packets that reach other nodes whole, if it is known. A NIC whose MTU is
+/// above Ethernet's has been configured for its network.
+#[must_use]
+pub fn path_mtu(config: &MachineConfig, facts: &HostFacts) -> Option<u32> {
+    let link_mtu = facts.mtu.unwrap_or(ETHERNET_MTU);
+    let is_azure = facts.platform.name.as_deref() == Some("azure");
+    if is_azure && config.uses_pod_tunnel() && link_mtu <= ETHERNET_MTU {
+        Some(link_mtu.min(AZURE_PATH_MTU))
+    } else {
+        facts.mtu
+    }
+}
+
+/// Returns the MTU of new pods and of the tunnel device, given the [`path_mtu`].
 #[must_use]
 pub fn pod_mtu(config: &MachineConfig, link_mtu: Option<u32>) -> u32 {
     let mut mtu = link_mtu.unwrap_or(ETHERNET_MTU);

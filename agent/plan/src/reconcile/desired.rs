@@ -161,7 +161,7 @@ pub struct DesiredState {
     /// The node IPs that this machine's kubelet is configured with.
     #[serde(skip)]
     pub(crate) node_ips: Vec<IpAddr>,
-    /// The MTU of the interface that has the node IP.
+    /// The MTU of the path to other nodes.
     #[serde(skip)]
     mtu: Option<u32>,
     /// The machine config, kept for rendering files that depend on what the cluster assigns to this
@@ -269,7 +269,7 @@ impl DesiredState {
             },
             node: DesiredNodeMetadata::new(config, &facts.extensions),
             extensions_on_trial: facts.extensions.on_trial,
-            mtu: facts.mtu,
+            mtu: crate::network::tunnel::path_mtu(config, facts),
             config: config.clone(),
             keys_digest: keys_in_use_digest(secrets, RotationScope::Kubernetes),
             hostname,

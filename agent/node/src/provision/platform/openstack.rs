@@ -10,6 +10,7 @@ use super::error::MetadataError;
 use super::http_client::{BaseUrl, Document};
 use super::instance::{InstanceMetadata, RawInstance, id_segment, list, parse_json, text};
 use super::network::{INVALID_NETWORK, network_config, nic_entry, select_keys};
+use crate::network::interfaces::dhcp_leased_addresses;
 
 const META_DATA: &str = "openstack/latest/meta_data.json";
 const NETWORK_DATA: &str = "openstack/latest/network_data.json";
@@ -42,7 +43,9 @@ pub(super) async fn read_instance(
         zone: text(&metadata["availability_zone"]),
         region: "",
         public_address: &public_address,
-        network_config: network.map_or(Ok(None), |document| convert_network_data(&document)),
+        network_config: network.map_or(Ok(None), |document| {
+            convert_network_data(&document, &dhcp_leased_addresses())
+        }),
     };
     Ok(raw.validate())
 }
@@ -58,7 +61,12 @@ pub(super) async fn read_user_data(
     url.client(&[]).get_optional(USER_DATA).await
 }
 
-pub(super) fn convert_network_data(document: &[u8]) -> Result<Option<String>, MetadataError> {
+/// `leased` has the machine's addresses from DHCP. With OVN, Nova before version 29 describes a subnet
+/// with DHCP as static, but only DHCP supplies the route to the metadata service.
+pub(super) fn convert_network_data(
+    document: &[u8],
+    leased: &[String],
+) -> Result<Option<String>, MetadataError> {
     let data = parse_json("network_data.json", document)?;
     let networks = list(&data["networks"]);
     let mut entries = Vec::new();
@@ -70,7 +78,9 @@ pub(super) fn convert_network_data(document: &[u8]) -> Result<Option<String>, Me
         let on_link = networks
             .iter()
             .filter(|network| network["link"] == link["id"]);
-        let subnets = on_link.map(convert_subnet).collect::<Result<Vec<_>, _>>()?;
+        let subnets = on_link
+            .map(|network| convert_subnet(network, leased))
+            .collect::<Result<Vec<_>, _>>()?;
         if !subnets.is_empty() {
             entries.push(nic_entry(
                 &link["ethernet_mac_address"],
@@ -92,8 +102,12 @@ pub(super) fn convert_network_data(document: &[u8]) -> Result<Option<String>, Me
     network_config(&entries)
 }
 
-fn convert_subnet(network: &Value) -> Result<Value, MetadataError> {
+fn convert_subnet(network: &Value, leased: &[String]) -> Result<Value, MetadataError> {
+    let is_leased = leased
+        .iter()
+        .any(|address| network["ip_address"] == **address);
     match text(&network["type"]) {
+        "ipv4" | "static" if is_leased => Ok(json!({ "type": "dhcp4" })),
         "ipv4_dhcp" => Ok(json!({ "type": "dhcp4" })),
         "ipv6_dhcp" | "ipv6_slaac" | "ipv6_dhcpv6-stateful" | "ipv6_dhcpv6-stateless" => {
             Ok(json!({ "type": "dhcp6" }))

@@ -209,7 +209,7 @@ fn openstack_network_is_stored_only_if_it_is_static_and_supported() {
             }],
             "services": [{ "type": "dns", "address": "2001:db8::53" }],
         });
-        openstack::convert_network_data(data.to_string().as_bytes())
+        openstack::convert_network_data(data.to_string().as_bytes(), &[])
     };
     let text = convert("ovs", "ipv6").unwrap().unwrap();
     let network = parse_cloud_init_network_config(text.as_bytes()).unwrap();
@@ -219,6 +219,19 @@ fn openstack_network_is_stored_only_if_it_is_static_and_supported() {
     assert_eq!((nic.mtu, network.nameservers.len()), (Some(1450), 1));
     assert_eq!(convert("ovs", "ipv4_dhcp"), Ok(None));
     assert_eq!(convert("bond", "ipv6"), Err(MetadataError::UnsupportedLink));
+}
+
+#[test]
+fn openstack_network_keeps_dhcp_if_the_lease_has_the_static_address() {
+    let data = json!({
+        "links": [{ "id": "tap0", "type": "ovs", "ethernet_mac_address": "fa:16:3e:00:00:01" }],
+        "networks": [{ "link": "tap0", "type": "ipv4", "ip_address": "192.0.2.5", "netmask": "255.255.255.0" }],
+    });
+    let convert = |leased: &str| {
+        openstack::convert_network_data(data.to_string().as_bytes(), &[leased.to_owned()]).unwrap()
+    };
+    assert_eq!(convert("192.0.2.5"), None);
+    assert!(convert("192.0.2.6").unwrap().contains("192.0.2.5"));
 }
 
 #[test]

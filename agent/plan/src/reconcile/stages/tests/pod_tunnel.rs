@@ -1,10 +1,11 @@
 //! Tests the pod network's tunnel across the stages that plan it, and models the WireGuard device.
 
 use super::{DOCUMENT, NOW, desired_of, execute, fresh, peer, routes, settle};
+use crate::facts::HostFacts;
 use crate::health::probe::Probe;
 use crate::network::tunnel::{
     ObservedTunnel, ObservedTunnelPeer, PublishedTunnelKey, TUNNEL_KEY_ANNOTATION, TunnelDevice,
-    TunnelPeer, TunnelPublicKey, pod_mtu,
+    TunnelPeer, TunnelPublicKey, path_mtu, pod_mtu,
 };
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::DesiredState;
@@ -424,5 +425,21 @@ fn pod_mtu_fits_the_link_the_tunnel_and_the_limit() {
             expected,
             "{addon} on {link}"
         );
+    }
+}
+
+#[test]
+fn tunnel_on_azure_assumes_a_smaller_path_unless_the_nic_has_a_raised_mtu() {
+    for (platform, addon, link, expected) in [
+        ("azure", ON, 1500, 1400),
+        ("azure", ON, 1300, 1300),
+        ("azure", ON, 3900, 3900),
+        ("azure", OFF, 1500, 1500),
+        ("aws", ON, 1500, 1500),
+    ] {
+        let mut facts = HostFacts::with_node_ip([192, 0, 2, 1].into());
+        (facts.mtu, facts.platform.name) = (Some(link), Some(platform.to_owned()));
+        let path = path_mtu(&desired_with_addon(addon).config, &facts);
+        assert_eq!(path, Some(expected), "{addon} on {platform} with {link}");
     }
 }
