@@ -262,7 +262,7 @@ e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter)
 
 # clusters of containers that form, split, reset and upgrade, and a short soak test; part of `test` | root | 15 min
 [private]
-e2e-containers filter="": image default-releases (run-suite "containers" filter)
+e2e-containers filter="": image default-releases secrets-tools (run-suite "containers" filter)
 
 # container machines: reboots and rollouts under requests, `apply`, charts, backups, keys, registries, and MetalLB | root, Go | 2 h
 [private]

@@ -177,8 +177,12 @@ fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyho
     repo.expect("apply --yes", 0, 300)?;
     repo.expect("diff --exit-code", 0, 60)?;
 
-    // kube-apiserver exits with this value. A second run must not carry it to cp2 either.
-    repo.edit("event-ttl: 2h", "event-ttl: 2h, livez-grace-period: -1s")?;
+    // kube-apiserver accepts this value in its check, and then exits.
+    // A second run must not carry it to cp2 either.
+    repo.edit(
+        "event-ttl: 2h",
+        "event-ttl: 2h, audit-log-path: /proc/audit.log",
+    )?;
     for _ in 0..2 {
         contains(
             &repo.expect("apply --yes --timeout 5m", 1, 900)?,
@@ -186,7 +190,7 @@ fn each_edit_of_the_cluster_file_changes_exactly_the_affected_configs() -> anyho
         )?;
         ensure!(generations(&repo)? == json!([5, 4, 4, 5]));
     }
-    repo.edit(", livez-grace-period: -1s", "")?;
+    repo.edit(", audit-log-path: /proc/audit.log", "")?;
     repo.expect("apply --yes", 0, 600)?;
     ensure!(generations(&repo)? == json!([6, 4, 4, 5]));
 

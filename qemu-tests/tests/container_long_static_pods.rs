@@ -9,7 +9,7 @@ use qemu_tests::netns::Cluster;
 fn bad_flag_is_reverted_after_a_power_cut_and_an_agent_kill() -> anyhow::Result<()> {
     let mut cluster = Cluster::bootstrapped("container-bad-flag", Containers, &["cp1"])?;
     let at = cluster.node_argument("cp1")?;
-    let flag = "\ncluster:\n  apiServer: {extraArgs: {tls-min-version: TLS1.3}}\n";
+    let flag = "\ncluster:\n  apiServer: {extraArgs: {audit-log-path: /proc/audit.log}}\n";
     let config = cluster.edit_config("cp1", "\ncluster:\n", flag)?;
     cluster.machinectl(&["apply-config", "-n", &at, "-f", &config], 60)?;
     cluster.cut_power("cp1")?;
@@ -28,11 +28,7 @@ fn bad_flag_is_reverted_after_a_power_cut_and_an_agent_kill() -> anyhow::Result<
 
     let waited =
         cluster.machinectl_output(&["status", "-n", &at, "--wait", "--timeout", "10h"], 400)?;
-    ensure!(
-        waited.stderr.contains("unknown tls version"),
-        "{}",
-        waited.stderr
-    );
+    ensure!(waited.stderr.contains("ensureLogFile"), "{}", waited.stderr);
     cluster.until_joined(&["cp1"], 60)?;
     cluster.done();
     Ok(())

@@ -233,7 +233,7 @@ const BROKEN_SETTINGS: &str = "  network:
     timeServers: [198.51.100.123]
   syslog: {server: 'tcp://127.0.0.1:5514'}
   kubelet:
-    extraConfig: {maxPods: -5}
+    extraArgs: {lock-file: /proc/kubelet.lock}
 ";
 
 /// Each bad setting must affect only itself: the kubelet and its pods still run.
@@ -256,7 +256,7 @@ fn check_settings_rejected_by_components(
     let expected = [
         "settings-refused kubelet",
         "configures the component without extra settings",
-        "must not be a negative number",
+        "unable to acquire file lock",
     ];
     wait_for_status(home, node, &expected)?;
     // No syslog server was listening until now. The earlier messages must still be delivered.

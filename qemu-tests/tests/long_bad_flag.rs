@@ -9,8 +9,9 @@ use qemu_tests::{
     restore_ready_cluster, reusable_control_plane, wait_until_settled,
 };
 
-const BAD_FLAG: &str = "{name: tls-min-version, value: TLS1.3}";
-const API_SERVER_ERROR: &str = "unknown tls version";
+/// The API server's own check accepts this flag, because the check writes no log.
+const BAD_FLAG: &str = "{name: audit-log-path, value: /proc/audit.log}";
+const API_SERVER_ERROR: &str = "ensureLogFile";
 
 #[test]
 fn bad_api_server_flag_with_a_kubelet_change_is_reverted_even_after_a_reboot() -> anyhow::Result<()>

@@ -42,6 +42,8 @@ pub enum Command {
     Release(ReleaseStep),
     /// Validates a config on stdin. The agent of another version calls this before an upgrade or a rollback.
     Accepts,
+    /// Lets the components validate the settings of a new config.
+    CheckSettings,
     Reset(ResetStep),
     /// Schedules the conversion to a mirror or to encrypted volumes, for a machine's first config.
     DiskSetup,
@@ -86,6 +88,7 @@ impl Command {
             ["release", "stay"] => Self::Release(ReleaseStep::Cancel),
             // A later version may pass options that this one does not know.
             ["accepts", ..] => Self::Accepts,
+            ["check-settings"] => Self::CheckSettings,
             ["reset", "check"] => Self::Reset(ResetStep::Check),
             ["reset", "start"] => Self::Reset(ResetStep::Start),
             ["reset", "stay"] => Self::Reset(ResetStep::Cancel),
@@ -128,6 +131,7 @@ impl Command {
             Self::Trial => runtime.block_on(trial::run_trial()),
             Self::Release(step) => runtime.block_on(release::run_release_step(step)),
             Self::Accepts => release::run_config_compatibility_check(),
+            Self::CheckSettings => machine_node::settings_check::run_settings_check(),
             Self::Reset(step) => runtime.block_on(reset::run_reset_step(step)),
             Self::DiskSetup => runtime.block_on(conversion::prepare_conversion()),
             Self::Unlock => runtime.block_on(encrypted_boot::unlock_system_volumes()),

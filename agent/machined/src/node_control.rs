@@ -23,6 +23,7 @@ use machine_node::host::systemd::Systemd;
 use machine_node::ledger::Ledger;
 use machine_plan::health::probe::Probe;
 use machine_plan::reconcile::desired::ETCD_UNIT;
+use machine_plan::render::settings_check::{CheckFindings, SettingsCheck};
 
 use crate::api::SystemdUnitState;
 use crate::api::control::SystemdServiceControl;
@@ -103,6 +104,11 @@ impl SystemdServiceControl for RealNodeControl {
 
     fn has_unit(&self, name: String) -> BoxFuture<'_, bool> {
         async move { self.systemd.unit_state(&name).await != Probe::Absent }.boxed()
+    }
+
+    fn check_settings(&self, checks: Vec<SettingsCheck>) -> BoxFuture<'_, CheckFindings> {
+        async move { machine_node::settings_check::check_in_unit(&self.systemd, &checks).await }
+            .boxed()
     }
 
     fn restart_service(&self, service: String) -> BoxFuture<'_, anyhow::Result<()>> {

@@ -13,6 +13,7 @@ use machine_node::diagnostics::scan::SCAN_UNIT_PREFIX;
 use machine_node::host::systemd::Systemd;
 use machine_node::kube::KubeError;
 use machine_node::ledger::{ConfigEntry, Ledger};
+use machine_node::settings_check::SETTINGS_CHECK_UNIT;
 
 use crate::wake::WakeSignal;
 pub use poll::poll_host_state;
@@ -91,8 +92,8 @@ pub async fn watch_units(systemd: Systemd, wake: WakeSignal) {
                     .iter()
                     .any(|prefix| unit.starts_with(prefix));
                 // A scan changes nothing. The poller notices a change in the disks' health.
-                let is_scan =
-                    unit.starts_with(SCAN_UNIT_PREFIX) || unit == "machined-disk-health.service";
+                let is_scan = unit.starts_with(SCAN_UNIT_PREFIX)
+                    || [SETTINGS_CHECK_UNIT, "machined-disk-health.service"].contains(&&*unit);
                 if unit.ends_with(".service") && !is_scan
                     || unit.ends_with(".mount") && !is_pod_mount
                 {

@@ -5,7 +5,7 @@
 
 /// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
 /// that is sandboxed less, fails the test until it is listed here with a reason.
-const MAX_EXPOSURE: [(&str, f32); 41] = [
+const MAX_EXPOSURE: [(&str, f32); 42] = [
     // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -38,6 +38,8 @@ const MAX_EXPOSURE: [(&str, f32); 41] = [
     // These units freeze and thaw every file system, so they need the host's view of all mounts.
     ("qemu-guest-agent.service", 6.1),
     ("machined-thaw.service", 5.9),
+    // This unit mounts a separate root directory for each binary that it runs.
+    ("machined-settings-check.service", 5.4),
     // This unit sends raw commands to disks.
     ("machined-disk-health.service", 4.0),
     // This unit runs kube-proxy, with the privileges to change its rules.

@@ -26,6 +26,7 @@ pub mod pki;
 mod probe;
 pub mod provision;
 pub mod retirement;
+pub mod settings_check;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -14,8 +14,8 @@ const APPLY: &str = "apply --yes --timeout=8m";
 /// The test releases are 0.0.1 up to this patch version.
 const LAST_RELEASE: u64 = 3;
 
-/// A flag value that only the real API server refuses.
-const BAD_SETTING: &str = "    apiServer:\n      extraArgs: {tls-min-version: TLS1.3}\n";
+/// A flag value that passes the API server's own check, and with which the API server then exits.
+const BAD_SETTING: &str = "    apiServer:\n      extraArgs: {audit-log-path: /proc/audit.log}\n";
 const API_SERVER: &str = "    apiServer:\n";
 
 /// The cluster's expected state after the operations so far.

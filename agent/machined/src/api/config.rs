@@ -24,11 +24,12 @@ use machine_node::ledger::{
 use machine_node::storage::encryption::check_nics_for_tang;
 use machine_node::storage::layout::current_layout;
 use machine_node::storage::volumes::check_new_mount_points;
+use machine_plan::render::settings_check::CheckFindings;
 use machined_proto::v1;
 use similar::TextDiff;
 use tonic::Status;
 
-use super::{NodeControl, convert, document};
+use super::{NodeControl, convert, document, settings_check};
 use key_removal::check_encryption_key_removal;
 use release_keys::check_release_key_removal;
 use takeover::check_takeover_change;
@@ -74,6 +75,8 @@ pub(super) async fn validate_and_store_config(
     check_release_key_removal(ledger, &bundle.config, control, extensions)?;
     let is_try = matches!(mode, ActivationMode::Try { .. });
     check_takeover_change(ledger, &bundle.config, is_try, control).await?;
+    let checks = settings_check::checks_for(ledger, &bundle);
+    let findings = control.check_settings(checks).await;
     let reachable_peers = match mode {
         ActivationMode::Auto | ActivationMode::Staged if !request.dry_run => {
             peers_for_network_trial(ledger, &bundle, control).await
@@ -97,6 +100,7 @@ pub(super) async fn validate_and_store_config(
             },
             dry_run,
             reachable_peers,
+            &findings,
         )
     })
     .await?
@@ -122,6 +126,7 @@ fn check_and_store(
     mut new: ConfigSubmission,
     dry_run: bool,
     reachable_peers: RespondingPeers,
+    findings: &CheckFindings,
 ) -> Result<ApplyOutcome, Status> {
     let current = ledger.active_config();
     let newest = ledger.newest_generation();
@@ -162,7 +167,8 @@ fn check_and_store(
         )
         .map_err(convert::config_conflict_status)?;
     }
-    let mut diff = diff(current.as_deref(), &new);
+    let warnings = settings_check::refusal_or_warnings(findings)?;
+    let mut diff = diff(current.as_deref(), &new) + &warnings;
     if let Some((used, submitted)) = new.bundle.secrets.as_ref().zip(submitted_secrets) {
         for kind in used.keys_retired_in(&submitted) {
             diff += &format!(
@@ -369,6 +375,8 @@ pub(super) async fn check_config_rollback_and_probe_peers(
     check_encryption_key_removal(now, &old.bundle, control).await?;
     check_release_key_removal(ledger, &old.bundle.config, control, extensions)?;
     check_takeover_change(ledger, &old.bundle.config, false, control).await?;
+    let checks = settings_check::checks_for(ledger, &old.bundle);
+    settings_check::refusal_or_warnings(&control.check_settings(checks).await)?;
     Ok(peers_for_network_trial(ledger, &old.bundle, control).await)
 }
 

@@ -21,13 +21,14 @@ use machine_plan::etcd::recovery::EtcdRecoveryContext;
 use machine_plan::etcd::snapshot::EncryptedValue;
 use machine_plan::health::snapshot::HealthSnapshot;
 use machine_plan::provision::reset::StorageInventory;
+use machine_plan::render::settings_check::{CheckFindings, SettingsCheck};
 use machine_plan::storage::mirror::status::MirrorStatus;
 use machine_plan::upgrade::minor_versions::VersionedComponent;
 use serde_json::Value;
 
 use super::SystemdUnitState;
 
-/// Lists and restarts the systemd services that the agent manages.
+/// Lists and restarts the systemd services that the agent manages, and checks their settings.
 pub trait SystemdServiceControl: Send + Sync {
     /// Lists the services that the agent manages. No other services can be restarted.
     fn list_services(&self) -> BoxFuture<'_, anyhow::Result<Vec<SystemdUnitState>>>;
@@ -35,6 +36,8 @@ pub trait SystemdServiceControl: Send + Sync {
     fn has_unit(&self, name: String) -> BoxFuture<'_, bool>;
     /// Restarts a managed service and waits for the result of the systemd job.
     fn restart_service(&self, service: String) -> BoxFuture<'_, anyhow::Result<()>>;
+    /// Lets the components validate their settings. No component is started or restarted.
+    fn check_settings(&self, checks: Vec<SettingsCheck>) -> BoxFuture<'_, CheckFindings>;
 }
 
 /// Reboots and shuts down the machine, and runs the checks that come first.

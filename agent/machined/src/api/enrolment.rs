@@ -16,9 +16,11 @@ use std::time::{Instant, SystemTime};
 
 use machine_config::Architecture;
 use machine_config::ConfigBundle;
+use machine_node::host::systemd::Systemd;
 use machine_node::ledger::{ConfigSubmission, Ledger};
 use machine_node::provision::install::Installer;
 use machine_node::provision::sources::DiscoveredConfig;
+use machine_node::settings_check::{check_in_unit, needed_checks};
 use machine_plan::reconcile::config_change::takeover::check_etcd_version_is_available;
 use machine_plan::rollout::ARCHITECTURES_METADATA_KEY;
 use machine_plan::upgrade::minor_versions::PinnedVersions;
@@ -37,7 +39,7 @@ use super::limited::MessageSizeLimitRouter;
 use super::peer::Peer;
 use super::revocation::ClientRevocations;
 use super::tls::{ServerCredentials, ServerTls};
-use super::{ApiServeError, convert, document, peer_of, run_to_completion, server};
+use super::{ApiServeError, convert, document, peer_of, run_to_completion, server, settings_check};
 use crate::status::StatusBoard;
 pub use anchor::EnrolmentAuthMethod;
 use attempts::{EnrolmentCodeVerifier, EnrolmentProofError};
@@ -299,7 +301,7 @@ impl EnrolmentHandler {
         request: v1::EnrolRequest,
     ) -> Result<v1::EnrolResponse, Status> {
         if request.dry_run {
-            let (text, bundle) = parse_first_config(request.document).await?;
+            let (text, bundle) = parse_submitted_config(request.document).await?;
             if self.installer.is_none() && needs_disk_conversion(&bundle.config)? {
                 let submission = ConfigSubmission::new(text, bundle, peer.audit_name());
                 conversion::check_disks_convertible(&self.ledger, &submission).await?;
@@ -333,7 +335,7 @@ impl EnrolmentHandler {
         peer: &Peer,
         request: v1::EnrolRequest,
     ) -> Result<AcceptedConfig, Status> {
-        let (text, bundle) = parse_first_config(request.document).await?;
+        let (text, bundle) = parse_submitted_config(request.document).await?;
         if self.installer.is_some() {
             return Err(Status::failed_precondition(
                 "this machine runs from an installer image and cannot store a config: install it to disk with machinectl install",
@@ -369,7 +371,7 @@ impl EnrolmentHandler {
     }
 }
 
-/// Validates a config that was found at boot, with the same checks as a config sent over the API.
+/// Validates a config that was found at boot.
 pub async fn validate_discovered_config(
     found: DiscoveredConfig,
 ) -> anyhow::Result<ConfigSubmission> {
@@ -381,6 +383,18 @@ pub async fn validate_discovered_config(
         expected: Some(0),
         ..ConfigSubmission::new(text, bundle, found.source.to_owned())
     })
+}
+
+/// Also lets the components check their settings. A config that was found at boot skips that check,
+/// because nobody would see the refusal, and the machine can fall back to the default settings.
+async fn parse_submitted_config(document: Vec<u8>) -> Result<(String, ConfigBundle), Status> {
+    let (text, bundle) = parse_first_config(document).await?;
+    if let Some(image) = machine_node::host::image::running_image_versions() {
+        let config = PinnedVersions::default().resolve_versions(bundle.config.clone(), &image);
+        let checks = needed_checks(&config, None, bundle.secrets.as_ref());
+        settings_check::refusal_or_warnings(&check_in_unit(&Systemd::default(), &checks).await)?;
+    }
+    Ok((text, bundle))
 }
 
 async fn parse_first_config(document: Vec<u8>) -> Result<(String, ConfigBundle), Status> {

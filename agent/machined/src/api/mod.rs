@@ -30,6 +30,7 @@ mod raid;
 mod revocation;
 mod rollout;
 mod server;
+mod settings_check;
 mod takeover;
 pub mod tls;
 mod tokens;

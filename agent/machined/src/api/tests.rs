@@ -8,6 +8,7 @@ mod minors;
 mod power;
 mod raid;
 mod revocation;
+mod settings_check;
 mod takeover;
 mod upgrade;
 

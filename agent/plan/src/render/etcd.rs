@@ -91,7 +91,7 @@ pub fn etcd_manifest_or_env_file(
     }
 }
 
-fn etcd_component(
+pub(super) fn etcd_component(
     config: &MachineConfig,
     facts: &HostFacts,
     start_mode: &EtcdStartMode,

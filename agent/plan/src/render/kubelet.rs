@@ -17,7 +17,7 @@ use crate::facts::HostFacts;
 use crate::network::address::choose_dual_stack_ip;
 use crate::render::files::RenderedFile;
 
-const CONFIG_PATH: &str = "/var/lib/kubelet/config.yaml";
+pub(super) const CONFIG_PATH: &str = "/var/lib/kubelet/config.yaml";
 const FLAGS_PATH: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const CONTAINERD_SOCKET: &str = "unix:///run/containerd/containerd.sock";
 /// The `resolv.conf` that lists systemd-resolved's upstream servers instead of its loopback stub.
@@ -168,7 +168,7 @@ pub(super) fn cluster_dns_address(config: &MachineConfig) -> Option<IpAddr> {
     .filter(|address| first.contains(address))
 }
 
-fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
+pub(super) fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
     let version = config.kubelet_version();
     let kubelet = config.kubelet();
     let mut args = ArgsBuilder::new();

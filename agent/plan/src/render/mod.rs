@@ -36,6 +36,7 @@ mod organizations;
 mod platform;
 mod pod;
 mod pod_cidrs;
+pub mod settings_check;
 mod static_pods;
 mod syslog;
 mod volumes;

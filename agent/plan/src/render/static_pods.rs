@@ -93,7 +93,7 @@ pub(super) fn needs_dual_stack_gate(config: &MachineConfig) -> bool {
         && gates::DUAL_STACK_IS_ALPHA.applies_to(*config.effective_kubernetes_version())
 }
 
-fn api_server(
+pub(super) fn api_server(
     config: &MachineConfig,
     facts: &HostFacts,
     encryption: Option<&str>,
@@ -205,7 +205,7 @@ fn api_server(
     }
 }
 
-fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpec {
+pub(super) fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpec {
     let version = *config.effective_kubernetes_version();
     let settings = config.controller_manager();
     let kubeconfig = format!("{KUBERNETES_DIR}/controller-manager.conf");
@@ -290,7 +290,7 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> StaticPodSpe
     }
 }
 
-fn scheduler(config: &MachineConfig) -> StaticPodSpec {
+pub(super) fn scheduler(config: &MachineConfig) -> StaticPodSpec {
     let version = *config.effective_kubernetes_version();
     let settings = config.scheduler();
     let kubeconfig = format!("{KUBERNETES_DIR}/scheduler.conf");

@@ -13,7 +13,7 @@ use machine_plan::storage::disks::{Disk, DiskContents};
 use machined_proto::v1;
 use tonic::Status;
 
-use super::{convert, parse_first_config};
+use super::{convert, parse_submitted_config};
 
 /// The stream of responses to an `Install` call.
 pub type InstallResponses = BoxStream<'static, Result<v1::InstallResponse, Status>>;
@@ -36,7 +36,7 @@ pub async fn handle_install(
     if request.document.is_empty() {
         return Ok(stream::iter([Ok(plan_response(&disks, "", None))]).boxed());
     }
-    let (text, bundle) = parse_first_config(request.document).await?;
+    let (text, bundle) = parse_submitted_config(request.document).await?;
     let requested = selector_from_proto(request.disk.unwrap_or_default())?;
     let disk_selector = if requested.is_empty() {
         bundle.config.install_disk_selector()

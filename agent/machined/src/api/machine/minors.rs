@@ -5,6 +5,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use machine_config::{KubernetesVersion, Role, minor_upgrade_problems};
 use machine_node::boot;
 use machine_node::ledger::ConfigEntry;
+use machine_node::settings_check::needed_checks;
 use machine_node::upgrade::release::InstalledVersions;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::operation::MachineOperationKind;
@@ -194,6 +195,18 @@ impl MachineHandler {
             }
             None => Vec::new(),
         };
+        let image = self.parts.ledger.running_image_versions();
+        let config = &entry.bundle.config;
+        if let Some(upgraded) = image.and_then(|image| image.config_after_upgrade(config, upgrade))
+        {
+            let checks = needed_checks(&upgraded, Some(config), entry.bundle.secrets.as_ref());
+            let refused = self.parts.control.check_settings(checks).await.refused;
+            found.extend(
+                refused
+                    .iter()
+                    .map(|refusal| format!("with {upgrade}: {refusal}")),
+            );
+        }
         if upgrade.part == VersionedComponent::ApiServer {
             found.extend(
                 self.parts

@@ -12,7 +12,7 @@ use super::*;
 use crate::api::fixture::start_api_with_ledger;
 
 /// Returns the control plane's config with `lines` in place of the `kubernetesVersion` line.
-fn config_with(lines: &str) -> String {
+pub(super) fn config_with(lines: &str) -> String {
     let named = format!("  kubernetesVersion: {}\n", KubernetesVersion::NEWEST);
     assert!(cluster().control_plane.contains(&named));
     cluster().control_plane.replace(&named, lines)
@@ -20,7 +20,7 @@ fn config_with(lines: &str) -> String {
 
 /// Starts the API of a machine with OS version 1.1.0, whose image bundles Kubernetes 1.35 to 1.37.
 /// `lines` sets the cluster's version.
-async fn machine(lines: &str) -> TestApiServer {
+pub(super) async fn machine(lines: &str) -> TestApiServer {
     machine_with_config(&config_with(lines)).await
 }
 
@@ -52,7 +52,7 @@ async fn machine_with_config(config: &str) -> TestApiServer {
 
 /// Requests a minor version upgrade. Returns why it is refused or what it waits for, or an empty
 /// string if it is accepted.
-async fn upgrade_minor(server: &TestApiServer, part: &str, minor: u32) -> String {
+pub(super) async fn upgrade_minor(server: &TestApiServer, part: &str, minor: u32) -> String {
     let request = v1::RaiseMinorRequest {
         part: part.to_owned(),
         minor,

@@ -22,6 +22,7 @@ use crate::host::systemd::Systemd;
 use crate::host::{container, image, programs};
 use crate::ledger::{self, ConfigEntry, Ledger};
 use crate::paths;
+use crate::settings_check;
 use crate::storage::disks::table;
 use crate::storage::system_disks;
 
@@ -196,9 +197,10 @@ pub fn run_config_compatibility_check() -> anyhow::Result<()> {
     // This binary runs from its own `/usr`, mounted at an arbitrary path on a machine that runs
     // another version.
     let mut args = std::env::args();
-    let usr = args
-        .next()
-        .and_then(|program| image::read_image_versions(Path::new(&program).ancestors().nth(2)?));
+    let program = args.next().unwrap_or_default();
+    let usr_path = Path::new(&program).ancestors().nth(2);
+    let usr = usr_path.and_then(image::read_image_versions);
+    let usr_path = usr_path.filter(|_| usr.is_some());
     let named = args
         .nth(1)
         .and_then(|version| version.parse::<KubernetesVersion>().ok());
@@ -213,6 +215,7 @@ pub fn run_config_compatibility_check() -> anyhow::Result<()> {
         own.as_ref(),
         ledger::read_pinned_versions(Path::new(paths::LEDGER_DIR)),
         image::running_image_versions(),
+        usr_path,
     );
     println!(
         "{}",
@@ -222,16 +225,18 @@ pub fn run_config_compatibility_check() -> anyhow::Result<()> {
 }
 
 /// Returns the config's problems for the image `own`. `pins` holds the machine's stored minor
-/// versions, and `running_image` is the image that it runs now.
+/// versions, and `running_image` is the image that it runs now. If `usr` is the `/usr` of the image
+/// `own`, its components check their settings too.
 fn find_problems(
     text: &[u8],
     own: Option<&OsImageVersions>,
     pins: PinnedVersions,
     running_image: Option<OsImageVersions>,
+    usr: Option<&Path>,
 ) -> Vec<String> {
-    let config = match machine_config::parse_stored_config(text) {
+    let (config, secrets) = match machine_config::parse_stored_config(text) {
         Err(problems) => return problems.iter().map(ToString::to_string).collect(),
-        Ok(bundle) => bundle.config,
+        Ok(bundle) => (bundle.config, bundle.secrets),
     };
     // An older agent stored no minor versions, so derive them from the running image.
     let pins = match running_image.filter(|_| !pins.is_kubernetes_pinned()) {
@@ -242,16 +247,19 @@ fn find_problems(
         ),
         None => pins,
     };
-    let mismatch = own.and_then(|own| pins.kubernetes_version_mismatch(&config, own));
-    mismatch
-        .map(|mismatch| {
-            format!(
-                "{}; specify Kubernetes {} in the config",
-                mismatch.reason, mismatch.suggested_version
-            )
-        })
-        .into_iter()
-        .collect()
+    if let Some(mismatch) = own.and_then(|own| pins.kubernetes_version_mismatch(&config, own)) {
+        return vec![format!(
+            "{}; specify Kubernetes {} in the config",
+            mismatch.reason, mismatch.suggested_version
+        )];
+    }
+    let Some((own, usr)) = own.zip(usr) else {
+        return Vec::new();
+    };
+    let config = pins.resolve_versions(config, own);
+    let checks = settings_check::needed_checks(&config, None, secrets.as_ref());
+    let refused = settings_check::check_with_image(usr, &checks).refused;
+    refused.iter().map(ToString::to_string).collect()
 }
 
 #[cfg(test)]
@@ -304,11 +312,11 @@ mod tests {
     fn config_check_names_unknown_keys_and_incompatible_kubernetes_version() {
         let good = &crate::testing::cluster::cluster().control_plane;
         assert_eq!(
-            find_problems(good.as_bytes(), None, PinnedVersions::default(), None),
+            find_problems(good.as_bytes(), None, PinnedVersions::default(), None, None),
             Vec::<String>::new()
         );
         let bad = good.replacen("machine:\n", "machine:\n  colour: green\n", 1);
-        let problems = find_problems(bad.as_bytes(), None, PinnedVersions::default(), None);
+        let problems = find_problems(bad.as_bytes(), None, PinnedVersions::default(), None, None);
         assert!(
             problems.iter().any(|why| why.contains("colour")),
             "{problems:?}"
@@ -317,6 +325,7 @@ mod tests {
             good.as_bytes(),
             Some(&"v1.36.1".parse::<KubernetesVersion>().unwrap().into()),
             PinnedVersions::default(),
+            None,
             None,
         );
         assert!(other.iter().any(|why| why.contains("v1.36.1")), "{other:?}");

@@ -5,7 +5,7 @@ mod cluster_owned;
 mod config_maps;
 mod coredns;
 mod dropped;
-mod proxy;
+pub(super) mod proxy;
 mod rbac;
 mod takeover;
 mod token;

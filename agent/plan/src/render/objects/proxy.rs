@@ -44,7 +44,8 @@ pub(super) fn kube_proxy_objects(config: &MachineConfig) -> Vec<Value> {
     objects
 }
 
-fn configuration(config: &MachineConfig) -> Value {
+/// Returns the `KubeProxyConfiguration` of all nodes.
+pub(in crate::render) fn kube_proxy_configuration(config: &MachineConfig) -> Value {
     let is_v4 = config
         .service_subnets()
         .first()
@@ -62,6 +63,11 @@ fn configuration(config: &MachineConfig) -> Value {
         proxy["featureGates"] = json!({ "IPv6DualStack": true });
     }
     merge_patch(&mut proxy, &config.kube_proxy().extra_config.clone().into());
+    proxy
+}
+
+fn configuration(config: &MachineConfig) -> Value {
+    let proxy = kube_proxy_configuration(config);
     let account = "/var/run/secrets/kubernetes.io/serviceaccount";
     // Only machined nodes can run the bundled kube-proxy, and they may have a node-local load
     // balancer. The registry image may also run on kubeadm nodes, so it uses the cluster endpoint.

@@ -1,6 +1,6 @@
 //! The Kubernetes and etcd versions that an OS image or release bundles.
 
-use machine_config::KubernetesVersion;
+use machine_config::{KubernetesVersion, MachineConfig};
 
 use super::{MinorUpgrade, VersionedComponent};
 use crate::formats::minor_version::parse_minor_version;
@@ -96,6 +96,27 @@ impl OsImageVersions {
                 .collect(),
             etcd: self.older_etcd.iter().copied().chain([self.etcd]).collect(),
         }
+    }
+
+    /// Returns `config` with the versions that run once all of Kubernetes, or etcd, has the minor
+    /// version of `upgrade`. Returns `None` if the image lacks that version.
+    pub fn config_after_upgrade(
+        &self,
+        config: &MachineConfig,
+        upgrade: MinorUpgrade,
+    ) -> Option<MachineConfig> {
+        let mut versions = config.running_component_versions()?;
+        if upgrade.part == VersionedComponent::Etcd {
+            versions.etcd = upgrade.minor;
+        } else {
+            let version = self.oldest_kubernetes_at_least(upgrade.minor);
+            versions.api_server = versions.api_server.max(version);
+            versions.controllers = versions.controllers.max(version);
+            versions.kubelet = version;
+        }
+        let bundled = self.bundled_minors();
+        let is_bundled = bundled.for_component(upgrade.part).contains(&upgrade.minor);
+        is_bundled.then(|| config.clone().with_running_versions(versions))
     }
 
     /// Returns the oldest bundled Kubernetes version of at least this minor version, or the newest
