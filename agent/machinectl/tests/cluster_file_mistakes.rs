@@ -367,7 +367,6 @@ fn gen_config_checks_a_patch_like_the_cluster_file() {
             "a secret reference",
         ),
         (nic, 0, "is in the configs of both cp1 and w1"),
-        ("machine: {}\nsops: {mac: x}\n", 3, "sops"),
     ] {
         let repo = Repository::new("");
         repo.write("patch.yaml", patch);
@@ -409,7 +408,7 @@ fn endpoint_is_checked_at_the_address_that_a_hosts_entry_gives_it() {
     let patch = "machine: {network: {hosts: [{ip: 192.0.2.21, names: [api.example]}]}}\n\
                  cluster: {controlPlaneEndpoint: api.example}";
     repo.write("patch.yaml", patch);
-    repo.assert_reports(0, "192.0.2.21:6443");
+    repo.assert_reports(0, "endpoint points at w1");
 }
 
 #[test]

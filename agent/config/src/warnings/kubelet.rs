@@ -40,7 +40,8 @@ pub(super) fn lost_eviction_thresholds(config: &MachineConfig) -> Option<String>
     let lost: Vec<_> = DEFAULT_SIGNALS.into_iter().filter(is_lost).collect();
     (!lost.is_empty()).then(|| {
         format!(
-            "machine.kubelet.{field} turns off kubelet's default eviction thresholds for {}: {advice}",
+            "machine.kubelet.{field} turns off kubelet's default eviction thresholds for {}: \
+             {advice}",
             lost.join(", ")
         )
     })

@@ -164,10 +164,16 @@ fn generated_mac_addresses(config: &MachineConfig) -> Vec<String> {
             .iter()
             .flat_map(VirtualLink::member_interfaces);
         let is_nic = |member: &&InterfaceSelector| !all.iter().any(|one| one.selector == **member);
-        let select = members.take(1).find(is_nic).map_or_else(String::new, |nic| {
-            let nic = selector_text(nic);
-            format!("select {nic} by hardwareAddress so that {name} uses that NIC's MAC address, or ")
-        });
+        let select = members
+            .take(1)
+            .find(is_nic)
+            .map_or_else(String::new, |nic| {
+                let nic = selector_text(nic);
+                format!(
+                    "select {nic} by hardwareAddress so that {name} uses that NIC's MAC \
+                 address, or "
+                )
+            });
         format!(
             "interface {name} in machine.network gets a generated MAC address {effect}: {select}set \
              macAddress on {name}"
@@ -453,7 +459,9 @@ mod tests {
                 let network = format!(
                     ", interfaces: [{{name: bond0, bond: {{mode: 802.3ad, interfaces: {nics}}}{own}{on_bond}}}{above}]"
                 );
-                warning_text("worker", &network, "controlPlaneEndpoint: api.example")
+                let all = warning_text("worker", &network, "controlPlaneEndpoint: api.example");
+                let lines = all.lines().filter(|line| line.contains("MAC address"));
+                lines.collect::<String>()
             };
             let text = warnings("");
             assert!(

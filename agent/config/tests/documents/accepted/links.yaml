@@ -21,6 +21,7 @@ machine:
         vlan: {id: 100, link: bond0}
         mtu: 9000
       - name: br0
+        macAddress: "52:54:00:12:34:58"
         bridge: {interfaces: [bond0.100, {driver: e1000e}]}
         dhcp: True
         dhcpOptions: {ipv6: false, routeMetric: 2048}
@@ -38,6 +39,7 @@ machine:
       - {name: eno5, addresses: [10.8.0.15/24]}
       - name: tenant
         vrf: {table: 200, interfaces: [eno5]}
+    unmanagedInterfaces: [{name: eno9}, {hardwareAddress: "52:54:00:12:34:59"}, {driver: ena}]
     ethernet:
       - driver: e1000e
         offloads: {tso: false, rx-gro: false}
