@@ -12,7 +12,7 @@ pub(super) mod wipe;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use machine_config::MachineConfig;
+use machine_config::{DataVolume, MachineConfig};
 use machine_plan::provision::reset::{ExtraWipeTargets, StorageInventory};
 use machine_plan::render::ETCD_DATA_DIR;
 use machine_plan::storage::layout::{PENDING_WIPE_NAME, SystemVolume, WIPE_REQUEST_FILE};
@@ -70,7 +70,10 @@ pub async fn observe_storage(config: &MachineConfig, systemd: &Systemd) -> Stora
             partition.display().to_string()
         }),
         layout: system_disks::current_layout(),
-        etcd_disk: etcd.map(|volume| disks::resolve_selector_path(&volume.disk)),
+        etcd_volume: etcd.map(|volume| DataVolume {
+            disk: disks::resolve_selector_path(&volume.disk),
+            ..volume.clone()
+        }),
         wipe_blocker: blocker,
     }
 }

@@ -1,6 +1,6 @@
 //! Computes which data a machine reset erases, and the reasons to refuse the reset.
 
-use machine_config::DiskSelector;
+use machine_config::DataVolume;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::disks::{self, DISK_IN_USE_REASON, Disk};
@@ -81,8 +81,8 @@ pub struct StorageInventory {
     pub state_partition: String,
     /// Whether the etcd and state volumes are mirrored or encrypted.
     pub layout: DiskLayout,
-    /// The config's selector for the disk with etcd's data, unless that data is on the system disk.
-    pub etcd_disk: Option<DiskSelector>,
+    /// The data volume with etcd's data, unless that data is on the system disk.
+    pub etcd_volume: Option<DataVolume>,
     /// The reason why the wipe request cannot be passed to the next boot, if there is one.
     pub wipe_blocker: Option<String>,
     /// The devices of the disks that a CSI driver has mounted or mapped for pods.
@@ -172,7 +172,7 @@ pub fn preview_reset(
         && !storage.in_container
         && (scope == WipeScope::Everything
             || !named.is_empty()
-            || (preview.wipe.etcd && storage.etcd_disk.is_some()))
+            || (preview.wipe.etcd && storage.etcd_volume.is_some()))
     {
         preview.refused.push(
             "cannot identify the system disk, so the reset cannot wipe other disks safely; for \
@@ -207,10 +207,10 @@ pub fn preview_reset(
         }
     }
     let etcd_disk = storage
-        .etcd_disk
+        .etcd_volume
         .as_ref()
-        .and_then(|selector| disks::find_single_disk(all, selector).ok());
-    if preview.wipe.etcd && storage.etcd_disk.is_some() && etcd_disk.is_none() {
+        .and_then(|volume| disks::find_volume_disk(all, volume).ok());
+    if preview.wipe.etcd && storage.etcd_volume.is_some() && etcd_disk.is_none() {
         preview
             .kept
             .push("the disk of the etcd volume, because that disk was not found".to_owned());
@@ -321,14 +321,20 @@ mod tests {
         disks[2].unusable = Some(DISK_IN_USE_REASON);
         disks[3].usb = true;
         disks[4].unusable = Some("it is a network-attached disk");
-        let etcd = DiskSelector {
+        let etcd = machine_config::DiskSelector {
             serial: Some("etcd".to_owned()),
-            ..DiskSelector::default()
+            ..Default::default()
         };
         StorageInventory {
             disks: disks.into(),
             state_partition: state,
-            etcd_disk: Some(etcd),
+            etcd_volume: Some(DataVolume {
+                name: "etcd".to_owned(),
+                disk: etcd,
+                mount_path: "/var/lib/etcd".to_owned(),
+                bytes: None,
+                erase: false,
+            }),
             ..StorageInventory::default()
         }
     }
@@ -404,7 +410,7 @@ mod tests {
     fn no_extra_disk_is_wiped_if_the_system_disk_is_unknown() {
         let storage = StorageInventory {
             state_partition: String::new(),
-            etcd_disk: None,
+            etcd_volume: None,
             ..storage()
         };
         for (scope, named, refused) in [

@@ -12,7 +12,8 @@ use std::fmt;
 pub use install::{MIN_INSTALL_DISK_BYTES, choose_install_disk};
 pub(crate) use install::{UnknownDataPolicy, choose_system_disk};
 pub use selector::{DiskSelectionError, any_disk_matches};
-pub(crate) use selector::{find_single_disk, matches_selector, refusal_with_disk_list};
+pub(crate) use selector::{matches_selector, refusal_with_disk_list};
+pub(crate) use volumes::find_volume_disk;
 pub use volumes::{
     UNFINISHED_VOLUME_NAME, VolumeLocation, locate_encrypted_volume, locate_volume,
     volume_candidates,

@@ -296,6 +296,16 @@ fn volume_selector_skips_system_disks_and_still_needs_a_single_match() {
         for disks in [&all[..1], &all[..2], &all] {
             assert!(locate(disks, &wanted).is_err(), "{disks:?}");
         }
+        let mut with_spare = all.clone();
+        with_spare[3].partitions.push(DiskPartition {
+            name: wanted.name.clone(),
+            formatted: true,
+            ..DiskPartition::default()
+        });
+        assert_eq!(
+            locate(&with_spare, &wanted),
+            Ok(VolumeLocation::Existing(&with_spare[3].partitions[0]))
+        );
     }
 }
 

@@ -54,17 +54,21 @@ pub fn volume_candidates<'a>(
     disks.iter().filter(fits)
 }
 
-fn find_volume_disk<'a>(
+/// Returns the only disk that a volume selects. If several match, such as a new spare disk, returns
+/// the disk that already has the volume.
+pub(crate) fn find_volume_disk<'a>(
     disks: &'a [Disk],
-    selector: &DiskSelector,
+    volume: &DataVolume,
 ) -> Result<&'a Disk, DiskSelectionError> {
-    match volume_candidates(disks, selector)
-        .collect::<Vec<_>>()
-        .as_slice()
-    {
+    let mut candidates: Vec<_> = volume_candidates(disks, &volume.disk).collect();
+    if candidates.len() > 1 {
+        candidates
+            .retain(|disk| matches!(&disk.partitions[..], [only] if only.name == volume.name));
+    }
+    match candidates[..] {
         [disk] => Ok(disk),
         // The error lists the matches. If only a system disk matches, the caller explains why it is refused.
-        _ => find_single_disk(disks, selector),
+        _ => find_single_disk(disks, &volume.disk),
     }
 }
 
@@ -74,7 +78,7 @@ pub fn locate_volume<'a>(
     disks: &'a [Disk],
     wanted: &DataVolume,
 ) -> Result<VolumeLocation<'a>, DiskSelectionError> {
-    let disk = find_volume_disk(disks, &wanted.disk)?;
+    let disk = find_volume_disk(disks, wanted)?;
     // A volume's disk has exactly one partition. On a disk with more, a system partition's name
     // belongs to an OS installation and not to a volume.
     let is_system = |partition: &DiskPartition| {
@@ -119,7 +123,7 @@ pub fn locate_encrypted_volume<'a>(
     disks: &'a [Disk],
     wanted: &DataVolume,
 ) -> Result<VolumeLocation<'a>, DiskSelectionError> {
-    let disk = find_volume_disk(disks, &wanted.disk)?;
+    let disk = find_volume_disk(disks, wanted)?;
     match disk.partitions.as_slice() {
         [only] if only.name == wanted.name => Ok(VolumeLocation::Existing(only)),
         [only] if only.name == UNFINISHED_VOLUME_NAME && disk.unusable.is_none() => {

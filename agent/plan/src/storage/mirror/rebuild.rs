@@ -280,6 +280,19 @@ impl MirrorObservation {
         }
     }
 
+    /// Whether a data volume selects the disk. A selector that fits several disks, such as a model,
+    /// does not reserve an empty disk if another of those disks has a volume's single partition.
+    fn is_reserved_for_a_volume(&self, disk: &Disk) -> bool {
+        let is_elsewhere = |selector: &DiskSelector| {
+            self.disks.iter().map(|one| &one.disk).any(|other| {
+                other.partitions.len() == 1 && other != disk && matches_selector(selector, other)
+            })
+        };
+        let may_be_spare = disk.contents.is_empty_or_unfinished_install();
+        let mut selectors = self.selectors.volumes.iter();
+        selectors.any(|one| matches_selector(one, disk) && !(may_be_spare && is_elsewhere(one)))
+    }
+
     /// Returns the reason why not even an operator may erase this disk for a rebuild.
     fn replacement_refusal(&self, disk: &Disk) -> Option<String> {
         if let Some(volume) = self.broken_volumes().next() {
@@ -298,7 +311,6 @@ impl MirrorObservation {
         };
         let is_own = self.record.mirror.owns(disk);
         let has_state = SystemVolume::State.partition_on(disk).is_some();
-        let mut volumes = self.selectors.volumes.iter();
         if disk == source {
             Some("the disk has the only current copy of the machine's data".to_owned())
         } else if !is_own && has_state && disk.contents != DiskContents::UnfinishedInstall {
@@ -308,7 +320,7 @@ impl MirrorObservation {
             )
         } else if let Some(why) = disk.unusable.filter(|_| !is_own) {
             Some(why.to_owned())
-        } else if !is_own && volumes.any(|selector| matches_selector(selector, disk)) {
+        } else if !is_own && self.is_reserved_for_a_volume(disk) {
             Some("machine.volumes selects the disk for a data volume".to_owned())
         } else if disk.bytes < self.required_bytes {
             Some(format!(

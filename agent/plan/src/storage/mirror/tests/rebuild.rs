@@ -111,6 +111,21 @@ fn only_one_empty_disk_that_the_config_selects_is_rebuilt_automatically() {
 }
 
 #[test]
+fn volume_that_selects_a_model_reserves_an_empty_disk_only_until_the_volume_exists() {
+    let mut data = empty("d");
+    data.disk.contents = DiskContents::Data("ext4".to_owned());
+    data.disk.partitions = vec![Default::default()];
+    for (disks, expected) in [
+        (vec![empty("c")], "nothing"),
+        (vec![empty("c"), data], "erase c"),
+    ] {
+        let mut observed = degraded(&disks);
+        observed.selectors.volumes = vec![by_model()];
+        assert_eq!(planned(&observed, Some("c")), expected);
+    }
+}
+
+#[test]
 fn new_empty_disk_is_left_to_csi_drivers_for_two_minutes_unless_it_is_named() {
     let mut observed = degraded(&[empty("c")]);
     let planned_at = |observed: &mut MirrorObservation, seconds| {
