@@ -140,7 +140,7 @@ pub(super) fn import_unattended_install(section: &mut InputSection, state: &mut 
         skip_wipe(section.take("wipe"), state);
         let to = field_path(&["machine", "install", "disk"]);
         if section.origin("diskSelector").is_some() {
-            // The document replaces `machine.install`, whose path `talosctl gen config` always sets.
+            // A path from `machine.install` would narrow the document's selector.
             (state.draft.0).retain(|entry| !entry.path.segments().starts_with(to.segments()));
         }
         let Some((disk, item)) = read_disk_selector(section, state) else {

@@ -296,7 +296,8 @@ impl InterfaceDrafts {
             rest.set_selector(Ok(("name", ANY_ETHERNET_NIC.to_owned())));
             rest.fields.insert("dhcp".to_owned(), true.into());
             links.push(rest);
-        } else if !links.is_empty()
+        } else if self.has_link_documents
+            && !links.is_empty()
             && !(links.iter()).any(|link| link.reference_name() == Some(ANY_ETHERNET_NIC))
         {
             state.record_note(

@@ -82,8 +82,8 @@ fn import_interface_document(
         work(section, link, state);
         import_addresses_mtu_and_routes(section, link, state);
         let address = section.take("hardwareAddr");
-        if !link.is_virtual() {
-            let why = "a NIC's MAC address cannot be overridden";
+        if !link.is_virtual() || link.fields.contains_key("vrf") {
+            let why = "only a bond, a VLAN or a bridge can have another MAC address";
             state.skip_unless_default(address, &[], why, "remove this setting");
         } else if let Some(text) = address.and_then(|item| state.expect_scalar(&item))
             && !text.is_empty()
