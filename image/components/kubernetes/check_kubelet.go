@@ -48,7 +48,7 @@ func checkKubelet(flags []string) error {
 	if err := options.ValidateKubeletServer(server); err != nil {
 		return err
 	}
-	return checkKubeletStartup(&server.KubeletConfiguration)
+	return checkKubeletStartup(server)
 }
 
 // loadKubeletSettings reads the config file, and applies the flags to the result as kubelet does.
@@ -97,7 +97,8 @@ func merged[V any](defaults, overrides map[string]V) map[string]V {
 }
 
 // checkKubeletStartup calls the parsers and constructors that kubelet reaches only after it has connected to containerd.
-func checkKubeletStartup(config *kubeletconfig.KubeletConfiguration) error {
+func checkKubeletStartup(server *options.KubeletServer) error {
+	config := &server.KubeletConfiguration
 	var errs []error
 	note := func(name string, err error) {
 		if err != nil {
@@ -125,10 +126,13 @@ func checkKubeletStartup(config *kubeletconfig.KubeletConfiguration) error {
 		note("topologyManagerPolicyOptions", err)
 	}
 	note("reservedSystemCPUs", checkReservedCPUs(config.ReservedSystemCPUs))
-	thresholds, err := eviction.ParseThresholdConfig(nil, config.EvictionHard, config.EvictionSoft, config.EvictionSoftGracePeriod, config.EvictionMinimumReclaim)
+	_, err = eviction.ParseThresholdConfig(nil, config.EvictionHard, config.EvictionSoft, config.EvictionSoftGracePeriod, config.EvictionMinimumReclaim)
 	note("eviction thresholds", err)
-	if err == nil {
-		errs = append(errs, checkMemoryReservation(config, thresholds, memorymanager.NewManager))
+	if hard, err := eviction.ParseThresholdConfig(nil, config.EvictionHard, nil, nil, nil); err == nil {
+		if server.ExperimentalNodeAllocatableIgnoreEvictionThreshold {
+			hard = nil
+		}
+		errs = append(errs, checkMemoryReservation(config, hard, memorymanager.NewManager))
 	}
 	return errors.Join(errs...)
 }
@@ -148,7 +152,7 @@ func checkReservedCPUs(list string) error {
 // MachineInfo is a type parameter because its package differs between Kubernetes versions.
 func checkMemoryReservation[MachineInfo any](
 	config *kubeletconfig.KubeletConfiguration,
-	thresholds []evictionapi.Threshold,
+	hardThresholds []evictionapi.Threshold,
 	newManager func(klog.Logger, string, *MachineInfo, v1.ResourceList, []kubeletconfig.MemoryReservation, string, topologymanager.Store) (memorymanager.Manager, error),
 ) error {
 	var system unix.Sysinfo_t
@@ -162,9 +166,8 @@ func checkMemoryReservation[MachineInfo any](
 			reserved.Add(amount)
 		}
 	}
-	for _, threshold := range thresholds {
-		// A hard threshold has no grace period.
-		if threshold.Signal == evictionapi.SignalMemoryAvailable && threshold.GracePeriod == 0 {
+	for _, threshold := range hardThresholds {
+		if threshold.Signal == evictionapi.SignalMemoryAvailable {
 			reserved.Add(*evictionapi.GetThresholdQuantity(threshold.Value, capacity))
 		}
 	}

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use machine_node::conditions::{Condition, ConditionKind, ConditionSource};
 use machine_node::time::now_ms;
+use machined_proto::v1::Problems;
+use prost::Message;
 use serde::Serialize;
 use tonic::Status;
 
@@ -23,8 +25,7 @@ const ROTATE_AT_BYTES: u64 = 1 << 20;
 /// The number of rotated files to keep. `audit.log.1` is the newest.
 const MAX_ROTATED_FILES: u32 = 4;
 
-/// The maximum length of a logged error message, in characters. It keeps long lists of config
-/// problems out of the log.
+/// The maximum length of a logged error message, in characters.
 const RESULT_LIMIT: usize = 300;
 
 /// The rate limit for logging denied calls, so that an unauthorized client cannot push other
@@ -80,9 +81,19 @@ impl AuditRecord {
         self
     }
 
-    /// Marks the call as denied or failed, with the given status.
+    /// Marks the call as denied or failed, with the given status. For a rejected config, the record
+    /// has only the fields: a problem's message may quote the config, and readers see the record.
     pub fn with_error(mut self, status: &Status) -> Self {
-        let why: String = status.message().chars().take(RESULT_LIMIT).collect();
+        let problems = Problems::decode(status.details()).unwrap_or_default();
+        let fields: Vec<_> = (problems.problems.iter())
+            .map(|problem| problem.path.as_str())
+            .collect();
+        let why = match fields.as_slice() {
+            [] => status.message().to_owned(),
+            [""] => "the config was rejected".to_owned(),
+            _ => format!("the config was rejected: {}", fields.join(", ")),
+        };
+        let why: String = why.chars().take(RESULT_LIMIT).collect();
         self.result = format!("{:?}: {why}", status.code());
         self
     }

@@ -30,7 +30,13 @@ pub(crate) fn read_image_versions(usr: &Path) -> Option<OsImageVersions> {
 
 /// Returns the running OS version.
 pub fn os_version() -> OsVersion {
-    os_release_value(&os_release(), "IMAGE_VERSION")
+    read_os_version(Path::new("/usr"))
+}
+
+/// Returns the version of the OS image whose `/usr` is at `usr`.
+pub(crate) fn read_os_version(usr: &Path) -> OsVersion {
+    let os_release = std::fs::read_to_string(usr.join("lib/os-release"));
+    os_release_value(&os_release.unwrap_or_default(), "IMAGE_VERSION")
 }
 
 /// Returns the level of the extensions that fit the running image. Empty for an older image.

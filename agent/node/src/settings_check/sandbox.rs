@@ -34,6 +34,8 @@ pub(super) fn run_all(
     usr: &Path,
     timeout: Duration,
 ) -> Vec<CheckVerdict> {
+    // If memory runs out, the kernel is to end a check before any pod. A check works without this too.
+    let _ = write_file(Path::new("/proc/self/oom_score_adj"), "1000");
     std::thread::scope(|scope| {
         let start = |check| scope.spawn(move || run_in_this_thread(check, usr, timeout));
         let threads: Vec<_> = checks.iter().map(start).collect();

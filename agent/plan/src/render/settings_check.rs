@@ -230,9 +230,11 @@ fn etcd_check(config: &MachineConfig, facts: &HostFacts) -> SettingsCheck {
     let member = etcd::etcd_component(config, facts, &EtcdStartMode::Begun);
     let mut check = pod_check(ComponentKind::Etcd, member, config.etcd());
     if config.etcd_run_as() == EtcdRunAs::Unit {
-        let values = config.etcd().extra_args.iter().map(|arg| &arg.value);
+        // A value may be a list of options, as in `jwt,pub-key=/var/keys/token.pub`.
+        let flags = config.etcd().extra_args.iter();
+        let values = flags.flat_map(|flag| flag.value.split([',', '=']));
         let paths = values.filter(|value| value.starts_with("/var/"));
-        check.host_paths = paths.map(|path| (path.clone(), path.clone())).collect();
+        check.host_paths = paths.map(|path| (path.into(), path.into())).collect();
     }
     check
 }

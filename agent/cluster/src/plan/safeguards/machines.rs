@@ -23,19 +23,19 @@ impl Review<'_> {
     }
 
     pub(super) fn check_refused_configs(&self, found: &mut Findings) {
-        if self.draft.defers_configs {
-            return;
-        }
         for (machine, configured) in self.inputs.update_order() {
-            if let ConfigState::Refused { reason } = &configured.config {
-                let next = "correct the cluster file";
-                found.block(
-                    BlockerKind::ConfigRefused,
-                    Some(&machine.name),
-                    reason.clone(),
-                    next,
-                );
+            let ConfigState::Refused { reason } = &configured.config else {
+                continue;
+            };
+            if self.draft.defers_configs {
+                found.warn(format!(
+                    "all config changes wait until after the upgrade, and fail then unless the \
+                     new version accepts them: {reason}"
+                ));
+                return;
             }
+            let (kind, next) = (BlockerKind::ConfigRefused, "correct the cluster file");
+            found.block(kind, Some(&machine.name), reason.clone(), next);
         }
     }
 

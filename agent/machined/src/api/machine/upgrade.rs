@@ -364,11 +364,8 @@ impl MachineHandler {
             _ => self.refusal_to_boot(&system, version).await,
         };
         // A rollout stages its release again after every config change, which repeats this check.
-        let checks_config = !request.force && !request.strict_drain;
-        let refused = match refused {
-            None if checks_config => self.config_incompatibility(version).await,
-            refused => refused,
-        };
+        // Staging does not check the settings with a kubelet that is upgraded too.
+        let checks_config = !request.force && (!request.strict_drain || request.kubelet_minor > 0);
         let record = AuditRecord::new(peer, "Upgrade");
         if let Some(why) = refused {
             return self.audit_operation(record, Err(anyhow!(why))).await;
@@ -376,6 +373,11 @@ impl MachineHandler {
         let kubelet = self.request_kubelet_with_os(&system, version, request.kubelet_minor);
         if let Err(error) = kubelet.await {
             return self.audit_operation(record, Err(error)).await;
+        }
+        if checks_config && let Some(why) = self.config_incompatibility(version).await {
+            let withdrawn = self.request_kubelet_with_os(&system, version, 0).await;
+            let refusal = withdrawn.and(Err(anyhow!(why)));
+            return self.audit_operation(record, refusal).await;
         }
         let health = self.parts.control.health_snapshot().await;
         let mut operation = power::build_operation(

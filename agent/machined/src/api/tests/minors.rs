@@ -308,4 +308,10 @@ async fn worker_stores_the_kubelet_of_an_os_upgrade_until_a_later_request_withdr
     assert_eq!(upgrade(&worker, 36).await, Ok(Some(36)));
     assert_eq!(desired(&worker).await, [35]);
     assert_eq!(upgrade(&worker, 0).await, Ok(None));
+
+    *worker.control.config_problems.lock().unwrap() = vec!["a removed flag".to_owned()];
+    let refusal = upgrade(&worker, 36).await.unwrap_err();
+    assert!(refusal.contains("a removed flag"), "{refusal}");
+    let pins = worker.ledger.pinned_versions();
+    assert_eq!(pins.kubelet_requested_with_os(staged), None);
 }

@@ -88,3 +88,20 @@ async fn minor_upgrade_asks_the_binary_of_the_new_version() {
     let program = checks[0].program.as_deref().unwrap();
     assert!(program.contains("v1.36"), "{program}");
 }
+
+#[tokio::test]
+async fn events_name_the_refused_field_but_do_not_quote_the_config() {
+    let server = machine(&with_flag(1)).await;
+    refuse_all(&server);
+    apply(&server, 2, false).await.unwrap_err();
+    let mut reader = client(&server, "machined:reader").await;
+    let events = reader.events(v1::EventsRequest::default()).await;
+    let (mut events, mut text) = (events.unwrap().into_inner(), String::new());
+    while let Some(event) = events.message().await.unwrap() {
+        text += &event.message;
+    }
+    assert!(
+        text.contains("cluster.apiServer.extraArgs.v") && !text.contains("is wrong"),
+        "{text}"
+    );
+}

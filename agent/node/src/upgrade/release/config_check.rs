@@ -10,8 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use machine_config::{Architecture, KubernetesVersion};
-use machine_plan::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
+use machine_config::{Architecture, KubernetesVersion, MachineConfig};
+use machine_plan::formats::os_version::OsVersion;
+use machine_plan::upgrade::minor_versions::{
+    MinorUpgrade, OsImageVersions, PinnedVersions, VersionedComponent,
+};
 use machine_plan::upgrade::release::ReleaseManifest;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
@@ -42,6 +45,9 @@ const CHECK_RESULT: &str = "/run/machined/release-check";
 struct ConfigCheckResult {
     /// The config problems, each with its location. Empty if the version accepts the config.
     refused: Vec<String>,
+    /// The settings that the version's components could not check. Older versions omit this field.
+    #[serde(default, rename = "notChecked")]
+    not_checked: Vec<String>,
     /// Whether the version reads the ledger's key rotation state. Older versions omit this field.
     #[serde(default, rename = "readsAuthorities")]
     supports_key_rotation: bool,
@@ -51,6 +57,7 @@ impl ConfigCheckResult {
     const fn new(refused: Vec<String>) -> Self {
         Self {
             refused,
+            not_checked: Vec::new(),
             supports_key_rotation: true,
         }
     }
@@ -159,6 +166,9 @@ async fn run_config_check(usr: &Path, kubernetes: Option<&str>) -> anyhow::Resul
                 "cannot parse the output of machined accepts, the other OS version's config check",
             )?;
             let number = config.generation.number;
+            for warning in &result.not_checked {
+                tracing::warn!("config generation {number}: {warning}");
+            }
             problems.extend(
                 result
                     .into_problems(ledger.key_rotation().has_started())
@@ -210,17 +220,14 @@ pub fn run_config_compatibility_check() -> anyhow::Result<()> {
     if let Some((own, named)) = own.as_mut().zip(named) {
         own.kubernetes = named;
     }
-    let refused = find_problems(
+    let result = find_problems(
         &text,
         own.as_ref(),
         ledger::read_pinned_versions(Path::new(paths::LEDGER_DIR)),
         image::running_image_versions(),
         usr_path,
     );
-    println!(
-        "{}",
-        serde_json::to_string(&ConfigCheckResult::new(refused))?
-    );
+    println!("{}", serde_json::to_string(&result)?);
     Ok(())
 }
 
@@ -233,9 +240,9 @@ fn find_problems(
     pins: PinnedVersions,
     running_image: Option<OsImageVersions>,
     usr: Option<&Path>,
-) -> Vec<String> {
+) -> ConfigCheckResult {
     let (config, secrets) = match machine_config::parse_stored_config(text) {
-        Err(problems) => return problems.iter().map(ToString::to_string).collect(),
+        Err(problems) => return ConfigCheckResult::new(lines(problems.iter())),
         Ok(bundle) => (bundle.config, bundle.secrets),
     };
     // An older agent stored no minor versions, so derive them from the running image.
@@ -248,18 +255,41 @@ fn find_problems(
         None => pins,
     };
     if let Some(mismatch) = own.and_then(|own| pins.kubernetes_version_mismatch(&config, own)) {
-        return vec![format!(
+        return ConfigCheckResult::new(vec![format!(
             "{}; specify Kubernetes {} in the config",
             mismatch.reason, mismatch.suggested_version
-        )];
+        )]);
     }
     let Some((own, usr)) = own.zip(usr) else {
-        return Vec::new();
+        return ConfigCheckResult::new(Vec::new());
     };
-    let config = pins.resolve_versions(config, own);
+    let config = config_at_first_boot(config, own, &pins, image::read_os_version(usr));
     let checks = settings_check::needed_checks(&config, None, secrets.as_ref());
-    let refused = settings_check::check_with_image(usr, &checks).refused;
-    refused.iter().map(ToString::to_string).collect()
+    let findings = settings_check::check_with_image(usr, &checks);
+    ConfigCheckResult {
+        not_checked: lines(findings.not_checked.iter()),
+        ..ConfigCheckResult::new(lines(findings.refused.iter()))
+    }
+}
+
+fn lines(problems: impl Iterator<Item = impl ToString>) -> Vec<String> {
+    problems.map(|problem| problem.to_string()).collect()
+}
+
+/// Returns `config` with the component versions that the image `own` would start. A worker may upgrade
+/// its kubelet together with the OS.
+fn config_at_first_boot(
+    config: MachineConfig,
+    own: &OsImageVersions,
+    pins: &PinnedVersions,
+    version: OsVersion,
+) -> MachineConfig {
+    let config = pins.resolve_versions(config, own);
+    let upgraded = pins.kubelet_requested_with_os(version).and_then(|minor| {
+        let part = VersionedComponent::Kubelet;
+        own.config_after_upgrade(&config, MinorUpgrade { part, minor })
+    });
+    upgraded.unwrap_or(config)
 }
 
 #[cfg(test)]
@@ -312,11 +342,12 @@ mod tests {
     fn config_check_names_unknown_keys_and_incompatible_kubernetes_version() {
         let good = &crate::testing::cluster::cluster().control_plane;
         assert_eq!(
-            find_problems(good.as_bytes(), None, PinnedVersions::default(), None, None),
+            find_problems(good.as_bytes(), None, PinnedVersions::default(), None, None).refused,
             Vec::<String>::new()
         );
         let bad = good.replacen("machine:\n", "machine:\n  colour: green\n", 1);
-        let problems = find_problems(bad.as_bytes(), None, PinnedVersions::default(), None, None);
+        let problems =
+            find_problems(bad.as_bytes(), None, PinnedVersions::default(), None, None).refused;
         assert!(
             problems.iter().any(|why| why.contains("colour")),
             "{problems:?}"
@@ -327,7 +358,26 @@ mod tests {
             PinnedVersions::default(),
             None,
             None,
-        );
+        )
+        .refused;
         assert!(other.iter().any(|why| why.contains("v1.36.1")), "{other:?}");
+    }
+
+    #[test]
+    fn kubelet_that_comes_with_the_os_upgrade_checks_the_settings() {
+        let newest = format!("kubernetesVersion: {}", KubernetesVersion::NEWEST);
+        let text = &crate::testing::cluster::cluster().worker;
+        let text = text.replace(&newest, "kubernetesVersion: v1.36");
+        let config = machine_config::parse_stored_config(text.as_bytes())
+            .unwrap()
+            .config;
+        let os_release = "MACHINED_KUBERNETES=\"v1.37.0 v1.36.1\"\nMACHINED_ETCD=3.7\n";
+        let own = OsImageVersions::from_os_release(os_release).unwrap();
+        let requested = "1.2.0".parse().unwrap();
+        let pins = PinnedVersions::default().with_kubelet_for_os_upgrade(Some(37), requested);
+        for (version, minor) in [("1.2.0", 37), ("1.1.0", 36)] {
+            let found = config_at_first_boot(config.clone(), &own, &pins, version.parse().unwrap());
+            assert_eq!(found.kubelet_version().minor(), minor);
+        }
     }
 }

@@ -118,7 +118,7 @@ fn refusal_names_the_field_that_the_message_is_about() {
 }
 
 #[test]
-fn missing_file_is_a_warning_only_in_a_volume_from_the_machine() {
+fn missing_file_is_a_warning_only_in_a_volume_or_an_extension() {
     let volume = "apiServer: {extraVolumes: [{name: a, hostPath: /var/a, mountPath: /etc/sso}]}";
     let checks = checks_of(&bundle("", volume), None);
     let counts = |error| {
@@ -133,6 +133,13 @@ fn missing_file_is_a_warning_only_in_a_volume_from_the_machine() {
         counts("open /etc/other/ca.crt: no such file or directory"),
         (1, 0)
     );
+    for error in [
+        "open /usr/share/corp/ca.crt: no such file or directory",
+        "open /etc/ssl/certs/machined-trusted.pem: no such file or directory",
+        "tracing-config-file /etc/sso/tracing.yaml does not exist",
+    ] {
+        assert_eq!(counts(error), (0, 1), "{error}");
+    }
     assert_eq!(counts("/etc/sso/ca.crt has no certificate"), (1, 0));
     assert_eq!(counts(""), (0, 0));
 }
@@ -146,4 +153,13 @@ fn message_of_a_component_becomes_one_short_line() {
         message.contains("first [2Jsecond") && message.chars().count() < 1300,
         "{message}"
     );
+}
+
+#[test]
+fn message_does_not_quote_a_whole_file() {
+    let settings = "apiServer: {files: {a.yaml: 'token: hunter2'}}";
+    let checks = checks_of(&bundle("", settings), None);
+    let error = "Object 'Kind' is missing in 'token: hunter2'";
+    let message = findings(&checks, error).refused.remove(0).message;
+    assert!(message.ends_with("is missing in the file"), "{message}");
 }

@@ -1,10 +1,12 @@
 //! Turns the verdicts of settings checks into refusals and warnings that name a config field.
 
 use std::fmt;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::SettingsCheck;
+use crate::render::TRUSTED_CAS_FILE;
 
 /// The number of characters of a component's message that are kept. gRPC limits the size of errors.
 const MAX_MESSAGE_CHARS: usize = 1200;
@@ -16,6 +18,8 @@ const ENVIRONMENT_ERRORS: [&str; 4] = [
     "too many open files",
     "cannot allocate memory",
 ];
+
+const MISSING_FILE_ERRORS: [&str; 2] = ["no such file or directory", "does not exist"];
 
 /// The last line that a binary prints in check mode. Both fields are empty if the component accepts
 /// its settings.
@@ -65,7 +69,8 @@ impl CheckFindings {
     pub fn new(checks: &[SettingsCheck], verdicts: &[CheckVerdict]) -> Self {
         let mut findings = Self::default();
         for (check, verdict) in checks.iter().zip(verdicts) {
-            let (component, error) = (&check.component, verdict.refused.as_str());
+            let component = &check.component;
+            let error = &check.without_quoted_files(&verdict.refused);
             if !error.is_empty() && !check.may_pass_on_machine(error) {
                 findings.refused.push(CheckFinding {
                     field: check.field_named_in(error).to_owned(),
@@ -84,13 +89,33 @@ impl CheckFindings {
 }
 
 impl SettingsCheck {
-    /// Whether the component may start in spite of this error. A file on the machine may be on a
-    /// volume that the same config adds, or a DaemonSet may write the file later.
+    /// Whether the component may start in spite of this error. A missing file may be on a volume or
+    /// in an extension that the same config adds, or a DaemonSet may write the file later.
     fn may_pass_on_machine(&self, error: &str) -> bool {
-        let is_host_path = |path: &String| error.contains(path.trim_end_matches('/'));
-        ENVIRONMENT_ERRORS.iter().any(|known| error.contains(known))
-            || error.contains("no such file or directory")
-                && self.host_paths.keys().any(is_host_path)
+        let volumes = || {
+            self.host_paths
+                .keys()
+                .map(|path| path.trim_end_matches('/'))
+        };
+        let is_on_machine = [" /usr/", "\"/usr/", TRUSTED_CAS_FILE]
+            .into_iter()
+            .chain(volumes())
+            .any(|path| error.contains(path));
+        // A pod mounts the config's files and keys on top of such a volume, but the check does not.
+        let mut own_files = self.files.keys().chain(self.placeholders.keys());
+        let hides_own_file =
+            own_files.any(|file| volumes().any(|volume| Path::new(file).starts_with(volume)));
+        let reports = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
+        reports(&ENVIRONMENT_ERRORS)
+            || reports(&MISSING_FILE_ERRORS) && (is_on_machine || hides_own_file)
+    }
+
+    /// Kubernetes quotes a whole file that has no `kind`, and such a file may contain a token.
+    fn without_quoted_files(&self, error: &str) -> String {
+        let quoted = self.files.values().map(|text| format!("'{text}'"));
+        quoted.fold(error.to_owned(), |error, text| {
+            error.replace(&text, "the file")
+        })
     }
 }
 
