@@ -56,6 +56,7 @@ impl Review<'_> {
             Self::warn_about_changed_gates,
             Self::warn_about_ignored_windows,
             Self::warn_about_unchecked_settings,
+            Self::warn_about_worker_taints,
         ];
         let (mut blockers, mut warnings) = (Vec::new(), Vec::new());
         for found in checks.map(|check| self.findings_of(check)) {

@@ -83,28 +83,36 @@ pub struct DesiredUnit {
     pub place: &'static str,
     /// The rendered files that the unit reads.
     pub files: Vec<RenderedFile>,
-    /// A digest of the files' paths, modes and contents.
+    /// A digest of the files' paths, modes and contents. The unit restarts when the digest changes.
     pub inputs: String,
 }
 
 impl DesiredUnit {
     fn new(name: &'static str, config_dir: &'static str, files: Vec<RenderedFile>) -> Self {
-        let mut text = String::new();
-        for file in &files {
-            text.push_str(&format!(
-                "{} {:o} {}\n",
-                file.path,
-                file.mode,
-                file.digest()
-            ));
-        }
         Self {
             name,
             place: config_dir,
-            inputs: digest(text.as_bytes()),
+            inputs: digest_of_files(files.iter()),
             files,
         }
     }
+
+    fn kubelet(config: &MachineConfig, facts: &HostFacts, secrets: &ClusterSecrets) -> Self {
+        let files = render::kubelet_files(config, facts, Some(secrets));
+        let flags = render::kubelet_flags_after_registration(config, facts);
+        let others = files.iter().filter(|file| file.path != flags.path);
+        Self {
+            name: "kubelet.service",
+            place: "/var/lib/kubelet/",
+            inputs: digest_of_files(others.chain([&flags])),
+            files,
+        }
+    }
+}
+
+fn digest_of_files<'a>(files: impl Iterator<Item = &'a RenderedFile>) -> String {
+    let line = |file: &RenderedFile| format!("{} {:o} {}\n", file.path, file.mode, file.digest());
+    digest(files.map(line).collect::<String>().as_bytes())
 }
 
 /// The complete desired state of one machine.
@@ -253,10 +261,7 @@ impl DesiredState {
                 .map(|files| DesiredUnit::new(VIRTUAL_IP_UNIT, "/etc/keepalived/", files)),
             control_planes: facts.control_planes.clone(),
             peer_addresses: facts.peer_addresses.clone(),
-            kubelet: node.then(|| {
-                let files = render::kubelet_files(config, facts, Some(secrets));
-                DesiredUnit::new("kubelet.service", "/var/lib/kubelet/", files)
-            }),
+            kubelet: node.then(|| DesiredUnit::kubelet(config, facts, secrets)),
             leaves: render::leaf_specs(config, facts),
             authorities,
             etcd,

@@ -1,10 +1,11 @@
 //! Renders the kubelet's config file and command-line flags.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, parse_go_duration};
+use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, Taint, parse_go_duration};
 use serde_json::{Map, Value, json};
 
 use super::args::ArgsBuilder;
@@ -18,7 +19,7 @@ use crate::network::address::choose_dual_stack_ip;
 use crate::render::files::RenderedFile;
 
 pub(super) const CONFIG_PATH: &str = "/var/lib/kubelet/config.yaml";
-const FLAGS_PATH: &str = "/var/lib/kubelet/kubeadm-flags.env";
+pub const KUBELET_FLAGS_PATH: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const CONTAINERD_SOCKET: &str = "unix:///run/containerd/containerd.sock";
 /// The `resolv.conf` that lists systemd-resolved's upstream servers instead of its loopback stub.
 const RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
@@ -79,26 +80,35 @@ pub fn kubelet_files(
         fields.remove("shutdownGracePeriodCriticalPods");
     }
     merge_patch(&mut configuration, &Value::Object(extra_config.clone()));
-    let flags = flags(config, facts)
-        .into_iter()
-        .map(|flag| escape(&flag))
-        .collect::<Vec<_>>();
-    let older = super::images::kubernetes_bin_dir_unless_newest(config, version);
-    let older = older
-        .map(|folder| format!("KUBELET_PROGRAMS={folder}\n"))
-        .unwrap_or_default();
     let mut files = vec![
         RenderedFile::root_only(
             CONFIG_PATH,
             capacity_comments(config) + &to_yaml(&configuration),
         ),
-        RenderedFile::world_readable(
-            FLAGS_PATH,
-            format!("KUBELET_KUBEADM_ARGS=\"{}\"\n{older}", flags.join(" ")),
-        ),
+        flags_file(config, &flags(config, facts)),
     ];
     files.extend(egress::registry_auth_file(secrets));
     files
+}
+
+/// Renders the flags file without the config's labels and taints. kubelet uses those flags only to
+/// register its node, so a change of them needs no restart afterwards.
+pub fn kubelet_flags_after_registration(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
+    let mut labels = labels_with_topology(config.kubelet(), &facts.platform);
+    labels.retain(|key, _| !config.kubelet().labels.contains_key(key));
+    flags_file(config, &flags_with(config, facts, &labels, Vec::new()))
+}
+
+fn flags_file(config: &MachineConfig, flags: &[String]) -> RenderedFile {
+    let flags: Vec<_> = flags.iter().map(|flag| escape(flag)).collect();
+    let older = super::images::kubernetes_bin_dir_unless_newest(config, config.kubelet_version());
+    let older = older
+        .map(|folder| format!("KUBELET_PROGRAMS={folder}\n"))
+        .unwrap_or_default();
+    RenderedFile::world_readable(
+        KUBELET_FLAGS_PATH,
+        format!("KUBELET_KUBEADM_ARGS=\"{}\"\n{older}", flags.join(" ")),
+    )
 }
 
 /// Returns comment lines with the huge page and swap settings. kubelet reads those capacities only
@@ -169,6 +179,16 @@ pub(super) fn cluster_dns_address(config: &MachineConfig) -> Option<IpAddr> {
 }
 
 pub(super) fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
+    let labels = labels_with_topology(config.kubelet(), &facts.platform);
+    flags_with(config, facts, &labels, registration_taints(config))
+}
+
+fn flags_with(
+    config: &MachineConfig,
+    facts: &HostFacts,
+    labels: &BTreeMap<String, String>,
+    taints: Vec<Taint>,
+) -> Vec<String> {
     let version = config.kubelet_version();
     let kubelet = config.kubelet();
     let mut args = ArgsBuilder::new();
@@ -184,7 +204,7 @@ pub(super) fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
     args.add_default("hostname-override", config.hostname().as_str());
     args.add_default("node-ip", node_ips(config, facts));
     add_cloud_provider_flags(&mut args, kubelet, &facts.platform);
-    let labels: Vec<String> = labels_with_topology(kubelet, &facts.platform)
+    let labels: Vec<String> = labels
         .iter()
         .filter(|(key, _)| kubelet_may_set_label(key))
         .map(|(key, value)| format!("{key}={value}"))
@@ -196,7 +216,6 @@ pub(super) fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
             &config.containerd().sandbox_image,
         );
     }
-    let taints = registration_taints(config);
     args.add_default_if(!taints.is_empty(), "register-with-taints", join(taints));
     args.finish_with_user_args(&kubelet.extra_args, version)
 }

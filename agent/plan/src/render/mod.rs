@@ -76,7 +76,7 @@ pub use images::{
 };
 pub use keepalived::{READYZ_ENV_FILE, READYZ_RESULT_FILE, keepalived_files};
 pub use kubeconfig::{bootstrap_kubeconfig, client_cert_kubeconfig};
-pub use kubelet::kubelet_files;
+pub use kubelet::{KUBELET_FLAGS_PATH, kubelet_files, kubelet_flags_after_registration};
 pub use leaf_check::ReissueReason;
 pub use leaves::{
     API_SERVER_LEAF_NAME, KUBELET_SERVING_LEAF_NAME, LeafLocation, LeafSpec,

@@ -6,6 +6,7 @@ mod agents;
 mod balancer;
 mod boots;
 mod client;
+mod configs;
 mod containers;
 mod diagnostics;
 mod effort;
@@ -64,8 +65,9 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     if settings.wants("tunnel") {
         tunnel::compare(table)?;
     }
-    let parts: [(&str, Part); 11] = [
+    let parts: [(&str, Part); 12] = [
         ("containers", containers::measure),
+        ("configs", configs::measure),
         ("join", join::compare),
         ("learner", learner::measure),
         ("load", traffic::compare),

@@ -6,13 +6,14 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 18] = [
+const PARTS: [&str; 19] = [
     "ready",
     "boot",
     "encryption",
     "upgrade",
     "tunnel",
     "containers",
+    "configs",
     "join",
     "learner",
     "load",

@@ -1,13 +1,13 @@
-//! Warns about steps that are held back, settings that were not checked, and `rollout` fields that have
-//! no effect on the plan.
+//! Warns about steps that are held back, and about settings that were not checked or have no effect.
 
 use std::collections::BTreeMap;
 
+use machine_config::Role;
 use machine_plan::formats::api_states::RolloutPhase;
 
 use super::{Findings, Review};
 use crate::plan::{Action, Step};
-use crate::survey::ConfigState;
+use crate::survey::{ConfigState, SurveyedMachine};
 
 impl Review<'_> {
     pub(super) fn warn_about_held_workers(&self, found: &mut Findings) {
@@ -57,6 +57,33 @@ impl Review<'_> {
         }
         for (warning, machines) in machines_by_warning {
             found.warn(format!("{}: {warning}", machines.join(", ")));
+        }
+    }
+
+    pub(super) fn warn_about_worker_taints(&self, found: &mut Findings) {
+        let changes_taints = |machine: &SurveyedMachine| {
+            let mut changes = machine
+                .difference()
+                .into_iter()
+                .flat_map(|one| &one.changes);
+            machine.role == Role::Worker
+                && self.inputs.survey.node(&machine.name).is_some()
+                && changes.any(|change| change.path.starts_with("machine.kubelet.taints"))
+        };
+        let machines = self
+            .inputs
+            .update_order()
+            .into_iter()
+            .map(|(machine, _)| machine);
+        let names: Vec<_> = (machines.filter(|machine| changes_taints(machine)))
+            .map(|machine| machine.name.as_str())
+            .collect();
+        if !names.is_empty() {
+            found.warn(format!(
+                "{}: a worker sets machine.kubelet.taints only when it joins; change the taints \
+                 of its Node with kubectl taint",
+                names.join(", ")
+            ));
         }
     }
 

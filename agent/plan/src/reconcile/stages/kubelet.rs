@@ -14,6 +14,7 @@ use crate::health::probe::Probe;
 use crate::reconcile::action::Action;
 use crate::reconcile::desired::DesiredUnit;
 use crate::reconcile::verdict::Verdict;
+use crate::render::KUBELET_FLAGS_PATH;
 use crate::upgrade::minor_versions::{VersionedComponent, skew};
 
 /// The shortest time between two restarts for a certificate from a replaced CA. A controller manager
@@ -148,7 +149,14 @@ fn plan_start_with_current_certificates(
     inputs: &str,
 ) -> Verdict {
     let kube = &ctx.observed.kube;
+    let is_registered =
+        kube.node.seen().is_some() && was_started_with_inputs(ctx, unit.name, inputs);
     match plan_unit_files_and_start(ctx, unit, inputs) {
+        // The inputs are unchanged, so only labels or taints differ. The `node` stage sets those.
+        Verdict::Act { mut actions } if is_registered && restarts_only_for_flags(&actions) => {
+            actions.pop();
+            Verdict::from_actions(actions)
+        }
         Verdict::Settled if !kube.outdated_kubelet_certificates.any() => Verdict::Settled,
         Verdict::Settled if ctx.is_within_period_since(CERTIFICATE_RESTART_DELAY, kube.renewed) => {
             Verdict::waiting(
@@ -161,6 +169,13 @@ fn plan_start_with_current_certificates(
         }]),
         other => other,
     }
+}
+
+fn restarts_only_for_flags(actions: &[Action]) -> bool {
+    matches!(
+        actions,
+        [Action::WriteFile { file }, Action::RestartUnit { .. }] if file.path == KUBELET_FLAGS_PATH
+    )
 }
 
 /// Keeps a new worker from joining with a kubelet that is newer than the API server. The worker would

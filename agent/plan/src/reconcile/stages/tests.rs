@@ -3,6 +3,7 @@
 
 mod key_rotation;
 mod minors;
+mod node_labels;
 mod pod_tunnel;
 mod removed_settings;
 mod role;
