@@ -4,6 +4,7 @@ pub mod access;
 pub(crate) mod api_server_stop;
 mod applied;
 mod applied_record;
+pub mod budgets;
 mod client;
 mod connector;
 pub(crate) mod cordon;

@@ -379,7 +379,8 @@ pub struct ApplyConfigResponse {
     /// The new config's generation. If nothing changed, or for a dry run, the current generation.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// A unified diff against the current config. Secrets are redacted.
+    /// A unified diff against the current config. Secrets are redacted. Lines that start with "# warning: not checked: "
+    /// follow the diff, and report settings that a component could not check.
     #[prost(string, tag = "2")]
     pub diff: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
@@ -2146,6 +2147,25 @@ pub struct ReadHostFileResponse {
     pub content: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBlockedDrainsRequest {}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBlockedDrainsResponse {
+    /// One entry for each budget that blocks a drain.
+    #[prost(message, repeated, tag = "1")]
+    pub drains: ::prost::alloc::vec::Vec<BlockedDrain>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BlockedDrain {
+    #[prost(string, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names the budget, and explains why it blocks the drain.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckGatesRequest {
@@ -10419,6 +10439,31 @@ pub mod gate_service_client {
                 .insert(GrpcMethod::new("machine.v1.GateService", "CheckGates"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the nodes whose drain a PodDisruptionBudget would block even if all pods were healthy. Fails like CheckGates.
+        pub async fn list_blocked_drains(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBlockedDrainsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBlockedDrainsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.GateService/ListBlockedDrains",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.GateService", "ListBlockedDrains"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -10443,6 +10488,17 @@ pub mod gate_service_server {
             tonic::Response<super::CheckGatesResponse>,
             tonic::Status,
         >;
+        /// Lists the nodes whose drain a PodDisruptionBudget would block even if all pods were healthy. Fails like CheckGates.
+        async fn list_blocked_drains(
+            &self,
+            request: tonic::Request<super::ListBlockedDrainsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBlockedDrainsResponse>,
+            tonic::Status,
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
     }
     /// Evaluates rollout gates without a rollout (docs/operations/rollout-gates.md). Machines other than control planes
     /// return FAILED_PRECONDITION.
@@ -10552,6 +10608,52 @@ pub mod gate_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckGatesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.GateService/ListBlockedDrains" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBlockedDrainsSvc<T: GateService>(pub Arc<T>);
+                    impl<
+                        T: GateService,
+                    > tonic::server::UnaryService<super::ListBlockedDrainsRequest>
+                    for ListBlockedDrainsSvc<T> {
+                        type Response = super::ListBlockedDrainsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListBlockedDrainsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GateService>::list_blocked_drains(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBlockedDrainsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -16,6 +16,19 @@ impl Plan {
             || configured.any(|machine| !machine.not_applied.is_empty())
     }
 
+    /// Whether a step of the plan drains this node.
+    pub fn drains(&self, node: &str) -> bool {
+        let goes_down = |step: &Step| {
+            matches!(step.action, Action::Reboot | Action::Reset)
+                && step.machine.as_deref() == Some(node)
+        };
+        let is_upgraded = self.rollout.as_ref().is_some_and(|target| {
+            (target.release.is_some() || target.kubernetes_minor.is_some())
+                && !target.except.iter().any(|name| name == node)
+        });
+        self.steps.iter().any(goes_down) || is_upgraded && self.has_action(&[Action::StartRollout])
+    }
+
     /// Returns the blocker that reports an outdated secrets file, which also fails `diff`.
     pub fn outdated_secrets(&self) -> Option<&Blocker> {
         let mut blockers = self.blockers.iter();

@@ -5,6 +5,7 @@
 //! every phase and stores nothing, so it can be interrupted and run again at any point.
 
 mod architectures;
+mod budgets;
 mod charts;
 mod compare;
 mod converge;

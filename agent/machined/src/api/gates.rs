@@ -1,5 +1,6 @@
-//! The gRPC `GateService`, which evaluates rollout gates without a rollout.
+//! The gRPC `GateService`, which reports what would hold a rollout, without starting one.
 
+use machine_node::kube::budgets::list_blocked_drains;
 use machine_node::upgrade::rollout::cluster::{self, GateError};
 use machine_plan::rollout::RolloutGate;
 use machined_proto::v1;
@@ -20,15 +21,7 @@ impl GateService for GateApi {
         let gates = parse_gates(request.into_inner().gates)?;
         let (_, client) = self.0.control_plane_client()?;
         let check = Box::pin(cluster::check_gates(&client, &gates));
-        let checked = tokio::time::timeout(QUERY_TIMEOUT, check)
-            .await
-            .map_err(|_| {
-                Status::unavailable(format!(
-                    "timed out after {} s reading the gates' objects from the API server",
-                    QUERY_TIMEOUT.as_secs()
-                ))
-            })?;
-        match checked {
+        match with_timeout("the gates' objects", check).await? {
             // Another control plane's API server may work.
             Err(error @ GateError::Api { .. }) => Err(Status::unavailable(error.to_string())),
             checked => Ok(Response::new(v1::CheckGatesResponse {
@@ -40,6 +33,32 @@ impl GateService for GateApi {
             })),
         }
     }
+
+    async fn list_blocked_drains(
+        &self,
+        _: Request<v1::ListBlockedDrainsRequest>,
+    ) -> Result<Response<v1::ListBlockedDrainsResponse>, Status> {
+        let (_, client) = self.0.control_plane_client()?;
+        let query = Box::pin(list_blocked_drains(&client));
+        let blocked = with_timeout("the PodDisruptionBudgets", query).await?;
+        let mut response = v1::ListBlockedDrainsResponse::default();
+        for found in blocked.map_err(|error| Status::unavailable(error.to_string()))? {
+            let mut drain = v1::BlockedDrain::default();
+            (drain.nodes, drain.reason) = (found.nodes, found.reason);
+            response.drains.push(drain);
+        }
+        Ok(Response::new(response))
+    }
+}
+
+async fn with_timeout<T>(objects: &str, query: impl Future<Output = T>) -> Result<T, Status> {
+    let result = tokio::time::timeout(QUERY_TIMEOUT, query).await;
+    result.map_err(|_| {
+        Status::unavailable(format!(
+            "timed out after {} s reading {objects} from the API server",
+            QUERY_TIMEOUT.as_secs()
+        ))
+    })
 }
 
 /// Parses gates with the syntax and the limits of a new rollout.

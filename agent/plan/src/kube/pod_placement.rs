@@ -30,7 +30,7 @@ pub fn pod_matches_node(spec: &Value, node: &str, labels: &BTreeMap<String, Stri
                 .any(matches_term))
 }
 
-fn items(list: &Value) -> &[Value] {
+pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 

@@ -7,7 +7,7 @@ use machine_cluster::file::{ChartState, FieldChange};
 use machine_cluster::plan::{self, Goal, Plan};
 use machine_cluster::survey::Survey;
 
-use super::{ManagedCluster, survey};
+use super::{ManagedCluster, budgets, survey};
 use crate::args::ClusterPlanArgs;
 use crate::charts::record::Chart;
 use crate::charts::{Regenerate, changes, expiry_warning, rename_warning};
@@ -196,6 +196,8 @@ impl ManagedCluster {
                 plan.warnings
                     .push(self.file.definition.scrub(warning.clone()));
             }
+            let blocked = Box::pin(budgets::warnings(self, &survey, &plan)).await;
+            plan.warnings.extend(blocked);
             return Ok((survey, plan));
         }
         Err(

@@ -153,7 +153,7 @@ fn version_for_new_machines(control_planes: &[SurveyedMachine]) -> Option<String
 }
 
 /// Returns the first successful response of the configured machines that `is_candidate` selects.
-async fn query_any<T>(
+pub(super) async fn query_any<T>(
     cluster: &ManagedCluster,
     machines: &[SurveyedMachine],
     is_candidate: impl Fn(&SurveyedMachine) -> bool,

@@ -72,7 +72,7 @@ fn every_api_method_requires_the_expected_role() {
             | ("machine.v1.RolloutService", "GetRollout") => READER,
             ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
             ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,
-            ("machine.v1.GateService", "CheckGates") => ADMIN,
+            ("machine.v1.GateService", "CheckGates" | "ListBlockedDrains") => ADMIN,
             (
                 "machine.v1.TakeoverService",
                 "InspectOldMachine" | "DrainOldNode" | "RetireOldMember" | "DeleteOldNode",
