@@ -32,13 +32,13 @@ const MISTAKES: [(&str, &str, &str); 5] = [
         "kube-scheduler",
     ),
     (
-        "cluster: {etcd: {extraArgs: {heartbeat-interval: '9000'}}}",
-        "cluster.etcd.extraArgs.heartbeat-interval",
+        "cluster: {etcd: {extraArgs: {auto-compaction-mode: hourly}}}",
+        "cluster.etcd.extraArgs.auto-compaction-mode",
         "etcd",
     ),
     (
-        "cluster: {proxy: {extraConfig: {oomScoreAdj: 5000}}}",
-        "cluster.proxy.extraConfig.oomScoreAdj",
+        "cluster: {proxy: {extraConfig: {iptables: {minSyncPeriod: 2m}}}}",
+        "cluster.proxy.extraConfig.iptables",
         "kube-proxy",
     ),
     (

@@ -15,9 +15,12 @@ import (
 	"k8s.io/apiserver/pkg/features"
 	serveroptions "k8s.io/apiserver/pkg/server/options"
 	"k8s.io/apiserver/pkg/util/feature"
+	"k8s.io/client-go/tools/leaderelection"
+	"k8s.io/client-go/tools/leaderelection/resourcelock"
 	cliflag "k8s.io/component-base/cli/flag"
 	"k8s.io/component-base/cli/globalflag"
 	"k8s.io/component-base/compatibility"
+	componentconfig "k8s.io/component-base/config"
 	"k8s.io/component-base/logs"
 	logsapi "k8s.io/component-base/logs/api/v1"
 	"k8s.io/component-base/version/verflag"
@@ -79,8 +82,11 @@ func checkControllerManager(flags []string) error {
 	}
 	serveNowhere(options.SecureServing)
 	options.Authentication.SkipInClusterLookup = true
-	_, err = options.Config(context.Background(), known, disabled, aliases)
-	return err
+	config, err := options.Config(context.Background(), known, disabled, aliases)
+	if err != nil {
+		return err
+	}
+	return checkLeaderElection(config.ComponentConfig.Generic.LeaderElection)
 }
 
 func checkScheduler(flags []string) error {
@@ -92,8 +98,29 @@ func checkScheduler(flags []string) error {
 	options.Authentication.SkipInClusterLookup = true
 	options.WriteConfigTo = ""
 	// Setup also creates the plugins of every profile, which validate their arguments.
-	_, _, err := scheduler.Setup(context.Background(), options)
-	return err
+	config, _, err := scheduler.Setup(context.Background(), options)
+	if err != nil {
+		return err
+	}
+	return checkLeaderElection(config.ComponentConfig.LeaderElection)
+}
+
+// checkLeaderElection validates the durations, which a component otherwise does only after it has started serving.
+func checkLeaderElection(config componentconfig.LeaderElectionConfiguration) error {
+	if !config.LeaderElect {
+		return nil
+	}
+	_, err := leaderelection.NewLeaderElector(leaderelection.LeaderElectionConfig{
+		Lock:          &resourcelock.LeaseLock{LockConfig: resourcelock.ResourceLockConfig{Identity: "check"}},
+		LeaseDuration: config.LeaseDuration.Duration,
+		RenewDeadline: config.RenewDeadline.Duration,
+		RetryPeriod:   config.RetryPeriod.Duration,
+		Callbacks:     leaderelection.LeaderCallbacks{OnStartedLeading: func(context.Context) {}, OnStoppedLeading: func() {}},
+	})
+	if err != nil {
+		return fmt.Errorf("leader election: %w", err)
+	}
+	return nil
 }
 
 func checkProxy(flags []string) error {

@@ -34,6 +34,8 @@ import (
 	"k8s.io/utils/cpuset"
 )
 
+const onlineCPUsFile = "/sys/devices/system/cpu/online"
+
 func checkKubelet(flags []string) error {
 	server, err := loadKubeletSettings(flags)
 	if err != nil {
@@ -126,6 +128,7 @@ func checkKubeletStartup(server *options.KubeletServer) error {
 		note("topologyManagerPolicyOptions", err)
 	}
 	note("reservedSystemCPUs", checkReservedCPUs(config.ReservedSystemCPUs))
+	errs = append(errs, checkCPUReservation(config))
 	_, err = eviction.ParseThresholdConfig(nil, config.EvictionHard, config.EvictionSoft, config.EvictionSoftGracePeriod, config.EvictionMinimumReclaim)
 	note("eviction thresholds", err)
 	if hard, err := eviction.ParseThresholdConfig(nil, config.EvictionHard, nil, nil, nil); err == nil {
@@ -142,10 +145,30 @@ func checkReservedCPUs(list string) error {
 	if err != nil {
 		return err
 	}
-	if online, err := readList("/sys/devices/system/cpu/online"); err == nil && !reserved.IsSubsetOf(online) {
+	if online, err := readList(onlineCPUsFile); err == nil && !reserved.IsSubsetOf(online) {
 		return fmt.Errorf("%s is not a subset of this machine's CPUs, %s", list, online)
 	}
 	return nil
+}
+
+// checkCPUReservation compares the reserved CPU time with the machine's CPUs. reservedSystemCPUs replaces the amounts.
+func checkCPUReservation(config *kubeletconfig.KubeletConfiguration) error {
+	reserved := totalReserved(config, "cpu")
+	online, err := readList(onlineCPUsFile)
+	if err == nil && config.ReservedSystemCPUs == "" && reserved.CmpInt64(int64(online.Size())) > 0 {
+		return fmt.Errorf("systemReserved and kubeReserved reserve %s CPUs, but this machine has %d", reserved, online.Size())
+	}
+	return nil
+}
+
+func totalReserved(config *kubeletconfig.KubeletConfiguration, name string) *resource.Quantity {
+	total := resource.NewQuantity(0, resource.BinarySI)
+	for _, amounts := range []map[string]string{config.SystemReserved, config.KubeReserved} {
+		if amount, err := resource.ParseQuantity(amounts[name]); err == nil {
+			total.Add(amount)
+		}
+	}
+	return total
 }
 
 // checkMemoryReservation compares the reserved memory with the machine's memory, and creates the memory manager.
@@ -160,12 +183,7 @@ func checkMemoryReservation[MachineInfo any](
 		return notCheckedError{fmt.Errorf("cannot read the size of the memory: %w", err)}
 	}
 	capacity := resource.NewQuantity(int64(system.Totalram)*int64(system.Unit), resource.BinarySI)
-	reserved := resource.NewQuantity(0, resource.BinarySI)
-	for _, amounts := range []map[string]string{config.SystemReserved, config.KubeReserved} {
-		if amount, err := resource.ParseQuantity(amounts["memory"]); err == nil {
-			reserved.Add(amount)
-		}
-	}
+	reserved := totalReserved(config, "memory")
 	for _, threshold := range hardThresholds {
 		if threshold.Signal == evictionapi.SignalMemoryAvailable {
 			reserved.Add(*evictionapi.GetThresholdQuantity(threshold.Value, capacity))

@@ -114,10 +114,10 @@ mod real {
 
     const USERNAME: &str = "username: {claim: sub, prefix: ''}";
 
-    fn pod_security(defaults: &str) -> String {
+    fn pod_security(fields: &str) -> String {
         let plugins = format!(
             "plugins: [{{name: PodSecurity, configuration: {{kind: PodSecurityConfiguration, \
-             apiVersion: pod-security.admission.config.k8s.io/v1, defaults: {defaults}}}}}]"
+             apiVersion: pod-security.admission.config.k8s.io/v1, {fields}}}}}]"
         );
         file("AdmissionConfiguration", &plugins)
     }
@@ -146,18 +146,8 @@ mod real {
                 "negative",
             ),
             (
-                flag("enable-admission-plugins", "Nobody"),
-                ".extraArgs.enable-admission-plugins",
-                "Nobody",
-            ),
-            (
-                flag("token-auth-file", "/etc/tokens.csv"),
-                ".extraArgs.token-auth-file",
-                "no such file",
-            ),
-            (
                 with_file,
-                ".authenticationConfiguration",
+                ".extraArgs.oidc-signing-algs",
                 "mutually exclusive",
             ),
         ];
@@ -186,8 +176,8 @@ mod real {
             (audit, file("Policy", rule), "nonResourceURLs"),
             (
                 "admissionConfiguration",
-                pod_security("{enforce-version: newest}"),
-                "enforce-version",
+                pod_security("exemptions: {namespaces: [Kube_System]}"),
+                "Kube_System",
             ),
             (
                 "authorizationConfiguration",
@@ -228,7 +218,12 @@ mod real {
             (
                 fields(json!({"shutdownGracePeriodCriticalPods": "60s"})),
                 ".extraConfig.shutdownGracePeriodCriticalPods",
-                "must not be greater",
+                "shutdownGracePeriod {30s}",
+            ),
+            (
+                fields(json!({"kubeReserved": {"cpu": "9000"}})),
+                ".extraConfig.kubeReserved",
+                "CPUs",
             ),
             (
                 json!({"extraArgs": reserved}),
@@ -254,17 +249,20 @@ mod real {
         ];
         image.assert_refused("cluster.scheduler", &cases);
         let controllers = json!({"extraArgs": {"controllers": "*,nobody"}});
-        let cases = [(controllers, ".extraArgs.controllers", "nobody")];
+        let deadline = json!({"extraArgs": {"leader-elect-renew-deadline": "30s"}});
+        let late = (
+            deadline,
+            ".extraArgs.leader-elect-renew-deadline",
+            "leaseDuration",
+        );
+        image.assert_refused("cluster.scheduler", std::slice::from_ref(&late));
+        let cases = [(controllers, ".extraArgs.controllers", "nobody"), late];
         image.assert_refused("cluster.controllerManager", &cases);
-        let heartbeat = json!({"extraArgs": {"heartbeat-interval": "9000"}});
-        let cases = [(
-            heartbeat,
-            ".extraArgs.heartbeat-interval",
-            "election-timeout",
-        )];
+        let mode = json!({"extraArgs": {"auto-compaction-mode": "hourly"}});
+        let cases = [(mode, ".extraArgs.auto-compaction-mode", "hourly")];
         image.assert_refused("cluster.etcd", &cases);
-        let range = json!({"extraConfig": {"oomScoreAdj": 5000}});
-        let cases = [(range, ".extraConfig.oomScoreAdj", "range")];
+        let period = json!({"extraConfig": {"iptables": {"minSyncPeriod": "2m"}}});
+        let cases = [(period, ".extraConfig.iptables", "MinSyncPeriod")];
         image.assert_refused("cluster.proxy", &cases);
     }
 
@@ -281,7 +279,7 @@ mod real {
             "cluster": {
                 "apiServer": {
                     "authenticationConfiguration": authentication("", USERNAME).replace("id.example", "192.0.2.9"),
-                    "admissionConfiguration": pod_security("{enforce: baseline}"),
+                    "admissionConfiguration": pod_security("defaults: {enforce: baseline}"),
                     "auditPolicy": file("Policy", "rules: [{level: Metadata}]"),
                     "tracingConfiguration": file("TracingConfiguration", "endpoint: 192.0.2.9:4317"),
                     "files": {"audit.conf": webhook},

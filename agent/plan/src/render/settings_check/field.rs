@@ -8,11 +8,13 @@ use super::SettingsCheck;
 /// What a word tells about a field, from the most to the least reliable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum ClueKind {
+    /// A flag with its dashes.
+    Flag,
     /// The name of a flag, a key or a file.
     Name,
     /// A file's subject, as in "invalid authorization config".
     Subject,
-    /// A flag's value, or one item of a list.
+    /// A flag's value, one item of a list, or a key inside a field.
     Value,
     /// A flag's first word, as in "any oidc-* flags".
     Family,
@@ -49,7 +51,7 @@ impl SettingsCheck {
                 continue;
             }
             let field = format!("extraArgs.{name}");
-            self.add_clue(ClueKind::Name, &field, &format!("--{name}"));
+            self.add_clue(ClueKind::Flag, &field, &format!("--{name}"));
             // Some messages write a flag without its dashes. A short name, such as `v`, would be ambiguous.
             if name.contains('-') {
                 self.add_clue(ClueKind::Name, &field, name);
@@ -66,8 +68,12 @@ impl SettingsCheck {
         &mut self,
         fields: &serde_json::Map<String, serde_json::Value>,
     ) {
-        for name in fields.keys() {
-            self.add_clue(ClueKind::Name, &format!("extraConfig.{name}"), name);
+        for (name, value) in fields {
+            let field = format!("extraConfig.{name}");
+            self.add_clue(ClueKind::Name, &field, name);
+            for (key, _) in value.as_object().into_iter().flatten() {
+                self.add_clue(ClueKind::Value, &field, key);
+            }
         }
     }
 
