@@ -47,3 +47,6 @@ pub const CHART_RECORDS_KEY: &str = "machined-chart-records";
 /// The start of each line in [`v1::ApplyConfigResponse::diff`] that reports settings which a
 /// component could not check.
 pub const NOT_CHECKED_PREFIX: &str = "# warning: not checked: ";
+
+/// The metadata key that marks an error as a component's refusal of its settings.
+pub const COMPONENT_REFUSAL_KEY: &str = "machined-component-refusal";

@@ -146,6 +146,8 @@ pub enum ConfigState {
     /// The machine does not accept the cluster file's config.
     Refused {
         reason: String,
+        /// Whether a component would not start with the config's settings.
+        is_by_component: bool,
     },
 }
 

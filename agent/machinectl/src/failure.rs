@@ -34,6 +34,8 @@ pub struct Failure {
     /// Whether the machine responded but does not implement the call, because it has no config yet
     /// or runs an older agent.
     pub unimplemented: bool,
+    /// Whether one of the machine's components would not start with the config's settings.
+    pub is_component_refusal: bool,
 }
 
 impl Failure {
@@ -45,6 +47,7 @@ impl Failure {
             message: crate::key_redaction::without_private_keys(&message),
             next: None,
             unimplemented: false,
+            is_component_refusal: false,
         }
     }
 

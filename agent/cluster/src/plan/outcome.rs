@@ -1,7 +1,7 @@
 //! The conclusions that `diff` and `apply` draw from a finished plan.
 
 use super::{Action, Blocker, BlockerKind, Plan, Step};
-use crate::survey::{Survey, SurveyedMachine};
+use crate::survey::{ConfigState, Survey, SurveyedMachine};
 
 impl Plan {
     /// Whether the cluster differs from its file.
@@ -29,10 +29,24 @@ impl Plan {
         self.steps.iter().any(goes_down) || is_upgraded && self.has_action(&[Action::StartRollout])
     }
 
-    /// Returns the blocker that reports an outdated secrets file, which also fails `diff`.
-    pub fn outdated_secrets(&self) -> Option<&Blocker> {
-        let mut blockers = self.blockers.iter();
-        blockers.find(|blocker| blocker.kind == BlockerKind::SecretsOutdated)
+    /// Returns a blocker that reports wrong input, which also fails `diff`: an outdated secrets file,
+    /// or settings with which a component would not start.
+    pub fn blocker_that_fails_diff(&self, survey: &Survey) -> Option<&Blocker> {
+        let config_of = |blocker: &Blocker| {
+            let machine = survey.machine(blocker.machine.as_deref()?)?;
+            Some(&machine.configured()?.config)
+        };
+        self.blockers
+            .iter()
+            .find(|blocker| match (blocker.kind, config_of(blocker)) {
+                (
+                    BlockerKind::ConfigRefused,
+                    Some(ConfigState::Refused {
+                        is_by_component, ..
+                    }),
+                ) => *is_by_component,
+                (kind, _) => kind == BlockerKind::SecretsOutdated,
+            })
     }
 
     /// Returns the advice for continuing without an unhealthy machine, if other machines have steps.

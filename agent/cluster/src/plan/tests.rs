@@ -388,11 +388,15 @@ fn upgrade_is_one_rollout_followed_by_the_configs_for_the_new_version() {
     );
 
     let reason = "unknown field".to_owned();
-    world.configured("c1").config = ConfigState::Refused { reason };
+    world.configured("c1").config = ConfigState::Refused {
+        reason,
+        is_by_component: false,
+    };
     assert_eq!(world.steps(), after);
     assert!(world.plan().warnings[0].ends_with("unknown field"));
     (world.goal.release, world.goal.kubernetes_minor) = (None, 36);
     assert_eq!(world.blockers(), [BlockerKind::ConfigRefused]);
+    assert_eq!(world.plan().blocker_that_fails_diff(&world.survey), None);
 }
 
 #[test]

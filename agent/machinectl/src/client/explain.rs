@@ -287,7 +287,11 @@ pub fn grpc_error(
     let label = target.label();
     let message = status.message();
     if let Some(problems) = format_config_problems(status) {
-        let failure = Failure::refused(format!("{label}: {problems}"));
+        let failure = Failure {
+            is_component_refusal: (status.metadata())
+                .contains_key(machined_proto::COMPONENT_REFUSAL_KEY),
+            ..Failure::refused(format!("{label}: {problems}"))
+        };
         // The config was validated locally before it was sent, so `InvalidArgument` indicates a
         // version mismatch. Conflicts with the machine's state use a different code.
         return match status.code() {

@@ -114,6 +114,7 @@ impl<T> SequentialOutcomes<T> {
             message,
             next,
             unimplemented: failure.unimplemented,
+            is_component_refusal: false,
         })
     }
 }

@@ -55,7 +55,7 @@ pub(super) async fn diff(common: &GlobalArgs, args: DiffClusterArgs) -> Result<(
     output::print_result(args.plan.output.format, &value, || {
         report::to_text(&cluster, &survey, &plan)
     })?;
-    report::fail_if_secrets_are_outdated(&plan)?;
+    report::fail_if_input_is_wrong(&survey, &plan)?;
     report::fail_if_machines_were_skipped(&survey, &plan)?;
     if args.exit_code && plan.differs(&survey) {
         let message = format!("the cluster differs from {}", cluster.file.path.display());

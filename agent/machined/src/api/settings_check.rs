@@ -4,8 +4,9 @@ use machine_config::ConfigBundle;
 use machine_node::ledger::Ledger;
 use machine_node::settings_check::needed_checks;
 use machine_plan::render::settings_check::{CheckFindings, SettingsCheck};
-use machined_proto::NOT_CHECKED_PREFIX;
+use machined_proto::{COMPONENT_REFUSAL_KEY, NOT_CHECKED_PREFIX};
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 
 use super::convert;
 
@@ -25,11 +26,14 @@ pub(super) fn checks_for(ledger: &Ledger, new: &ConfigBundle) -> Vec<SettingsChe
 /// Fails with the first refusal. Otherwise returns the warnings, as lines for a config diff.
 pub(super) fn refusal_or_warnings(findings: &CheckFindings) -> Result<String, Status> {
     if let Some(refusal) = findings.refused.first() {
-        return Err(convert::config_field_conflict_status(
+        let mut status = convert::config_field_conflict_status(
             &refusal.field,
             refusal.message.clone(),
             "correct the setting; the machine keeps its config",
-        ));
+        );
+        let marker = MetadataValue::from_static("1");
+        status.metadata_mut().insert(COMPONENT_REFUSAL_KEY, marker);
+        return Err(status);
     }
     let warnings = findings.not_checked.iter();
     Ok(warnings

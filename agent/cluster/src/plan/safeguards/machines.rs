@@ -24,7 +24,7 @@ impl Review<'_> {
 
     pub(super) fn check_refused_configs(&self, found: &mut Findings) {
         for (machine, configured) in self.inputs.update_order() {
-            let ConfigState::Refused { reason } = &configured.config else {
+            let ConfigState::Refused { reason, .. } = &configured.config else {
                 continue;
             };
             if self.draft.defers_configs {

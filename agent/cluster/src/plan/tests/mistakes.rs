@@ -58,7 +58,12 @@ fn outdated_secrets_neither_enrol_nor_pass_diff() {
     world.goal.selected = Some(names("w1"));
     world.configured("c1").outdated_secrets = Some(RotationScope::Kubernetes);
     assert_eq!(world.blockers(), [BlockerKind::SecretsOutdated]);
-    assert!(world.plan().outdated_secrets().is_some());
+    assert!(
+        world
+            .plan()
+            .blocker_that_fails_diff(&world.survey)
+            .is_some()
+    );
 }
 
 #[test]

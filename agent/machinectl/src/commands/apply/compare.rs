@@ -137,8 +137,10 @@ pub(super) async fn compare_config(
         Ok(result) => result,
         Err(failure) if failure.kind == FailureKind::Unreachable => return Err(failure),
         Err(failure) => {
-            let reason = cluster.scrub(failure).to_string();
-            return Ok(ConfigState::Refused { reason });
+            return Ok(ConfigState::Refused {
+                is_by_component: failure.is_component_refusal,
+                reason: cluster.scrub(failure).to_string(),
+            });
         }
     };
     let newest = stored.newest();

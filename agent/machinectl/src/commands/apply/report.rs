@@ -25,8 +25,8 @@ pub(super) fn add_bypass_hint(mut failure: Failure, unhealthy: &str, plan: &Plan
     failure.with_next_step(steps.join("; "))
 }
 
-pub(super) fn fail_if_secrets_are_outdated(plan: &Plan) -> Result<(), Failure> {
-    match plan.outdated_secrets() {
+pub(super) fn fail_if_input_is_wrong(survey: &Survey, plan: &Plan) -> Result<(), Failure> {
+    match plan.blocker_that_fails_diff(survey) {
         Some(blocker) => {
             Err(Failure::refused(blocker.message.clone()).with_next_step(blocker.next.clone()))
         }
