@@ -52,7 +52,7 @@ const COMPONENTS: &str = "systemctl show -P InvocationID kubelet; cat /etc/kuber
 
 #[test]
 fn components_refuse_their_settings_before_anything_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("container-settings", Containers, &["cp1"], &[])?;
+    let mut cluster = Cluster::new("container-settings", Containers, &["cp1"])?;
     let repo = cluster.repository(SecretsFormat::Age)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
@@ -82,8 +82,9 @@ fn components_refuse_their_settings_before_anything_restarts() -> anyhow::Result
 
     check_unmanaged_nic(&mut cluster, &repo)?;
     let script = include_str!("container_settings/cloud_disks.sh");
-    put(&cluster.node("cp1")?.path("/run/cloud_disks.sh")?, script)?;
-    (cluster.node("cp1")?).sh("unshare --mount sh -eu /run/cloud_disks.sh", 120)?;
+    let run =
+        format!("cat >/run/t.sh <<'SCRIPT'\n{script}SCRIPT\nunshare --mount sh -eu /run/t.sh");
+    cluster.node("cp1")?.sh(&run, 120)?;
     cluster.done();
     Ok(())
 }

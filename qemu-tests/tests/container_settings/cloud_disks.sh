@@ -3,6 +3,13 @@
 mount -t tmpfs sysfs /sys
 export SYSTEMD_DEVICE_VERIFY_SYSFS=0 SYSTEMD_COLORS=0
 
+# `udevadm test` runs only programs whose names start like those of udev's own helpers, so the shell gets such a name.
+copy=$(mktemp -d)
+cp -R /usr/lib/udev/rules.d "$copy"
+ln -s /bin/sh "$copy/scsi_id-sh"
+sed -i 's,PROGRAM="/bin/sh ,PROGRAM="scsi_id-sh ,' "$copy"/rules.d/65-machined-*
+mount --bind "$copy" /usr/lib/udev
+
 # device PATH SUBSYSTEM [ATTRIBUTE=VALUE...]
 device() {
     path=/sys/devices/$1
