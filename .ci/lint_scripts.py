@@ -64,7 +64,7 @@ def lint_go(files: list[Path]) -> bool:
     gofmt = subprocess.run(["gofmt", "-d", "--", *files], check=False, stdout=subprocess.PIPE, text=True)
     print(gofmt.stdout, end="")
     results = [gofmt.returncode == 0 and not gofmt.stdout]
-    # These packages import Kubernetes or etcd, so image/components.sh runs vet while it has their compiled dependencies.
+    # These packages import Kubernetes or etcd, so image/components.sh vets them while it has compiled dependencies.
     folders = {path.parent for path in files if not (path.parent / "check_mode.go").exists()}
     results += [vet_package(folder, files) for folder in sorted(folders)]
     return all(results)
