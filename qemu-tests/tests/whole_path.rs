@@ -339,6 +339,7 @@ fn check_host_paths(machine: &mut Machine) -> anyhow::Result<()> {
         .collect();
     let writable = "test -w $(dirname $p)";
     let creatable = "{ d=$p; until test -e $d -o -L $d; do d=$(dirname $d); done; test -w $d; }";
+    let mut missing = Vec::new();
     for (kind, test) in [
         ("Directory\t", "test -d $p".to_owned()),
         ("DirectoryOrCreate\t", format!("test -d $p || {creatable}")),
@@ -348,8 +349,9 @@ fn check_host_paths(machine: &mut Machine) -> anyhow::Result<()> {
         let paths: Vec<_> = paths.map(|(path, _)| *path).collect();
         ensure!(!paths.is_empty(), "no path has the type {kind}");
         let script = format!("for p in {}; do {test} || echo $p; done", paths.join(" "));
-        let missing = machine.sh(&script, 120)?;
-        ensure!(missing.trim().is_empty(), "the image lacks {missing}");
+        let output = machine.sh(&script, 120)?;
+        missing.extend(output.split_whitespace().map(str::to_owned));
     }
+    ensure!(missing.is_empty(), "the image lacks {missing:?}");
     Ok(())
 }
