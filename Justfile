@@ -260,7 +260,7 @@ e2e-namespaces filter="": (run-suite "namespaces" filter)
 [private]
 e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
-# clusters of containers that form, split, reset and upgrade, and a short soak test; part of `test` | root | 15 min
+# clusters of containers that form, split, reset and upgrade, and a short soak test; part of `test` | root | 30 min
 [private]
 e2e-containers filter="": image default-releases secrets-tools (run-suite "containers" filter)
 
