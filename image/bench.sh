@@ -11,7 +11,7 @@ export MACHINED_BINARY MACHINECTL IMAGE_SCRIPTS=$here MACHINED=$MACHINED_BINARY
 "$here/../.ci/setup" tests
 # Only parts that boot machines, or weigh one, need the image.
 for part in "${@:-ready}"; do
-    case $part in ready | boot | encryption | upgrade | tunnel | containers | configs | gitops | pools | login | sizes)
+    case $part in ready | boot | encryption | upgrade | tunnel | containers | configs | gitops | pools | login | join | load | sizes)
         need_packages binutils erofs-utils zstd
         need_qemu
         MACHINED_IMAGE=$("$here/build.sh")
@@ -24,6 +24,7 @@ if [[ " ${*:-upgrade} " =~ \ (upgrade|containers)\  ]]; then
     export MACHINED_RELEASES=$here/../target/releases-bench
     MACHINED_VERSION=0.0.1 "$here/release.sh" "$MACHINED_RELEASES/0.0.1.release"
 fi
+[[ ! " ${*:-join} " =~ \ (join|load)\  ]] || "$here/../.ci/tool" docker-registry >/dev/null
 if [[ " ${*:-terraform} " == *" terraform "* ]]; then
     PATH=$PATH:$("$here/../.ci/tool" go tofu)/bin
     export PROVIDER_MIRROR=$here/../target/provider-bench

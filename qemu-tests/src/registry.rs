@@ -78,8 +78,7 @@ impl Registry {
         )
     }
 
-    /// Starts a registry and runs a script to fill it. The script gets the registry's URL as its
-    /// last argument.
+    /// Starts a registry, and [fills](Self::fill) it.
     pub(crate) fn filled_by(home: &Path, script: &str, words: &[&str]) -> anyhow::Result<Self> {
         let address = (Ipv4Addr::LOCALHOST, crate::vm::free_port()?);
         Self::filled_at(address.into(), home, script, words)
@@ -100,15 +99,18 @@ impl Registry {
             images: Vec::new(),
         };
         registry.wait_until_listening()?;
-        let at = format!("http://127.0.0.1:{port}");
+        registry.fill(script, words)?;
+        Ok(registry)
+    }
+
+    /// Adds images with a script, which gets the registry's URL as its last argument.
+    pub fn fill(&mut self, script: &str, words: &[&str]) -> anyhow::Result<()> {
+        let at = format!("http://127.0.0.1:{}", self.port);
         let output = run(&peer_script(script), &[words, &[&at]].concat(), &[], 300)?;
         ensure!(output.code == 0, "{script} failed: {}", output.stderr);
-        registry.images = output
-            .stdout
-            .lines()
-            .filter_map(parse_pushed_image)
-            .collect();
-        Ok(registry)
+        let pushed = output.stdout.lines().filter_map(parse_pushed_image);
+        self.images.extend(pushed);
+        Ok(())
     }
 
     /// Restarts the registry as a private registry that uses this TLS certificate and requires

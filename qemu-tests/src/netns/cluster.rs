@@ -221,7 +221,7 @@ impl Cluster {
     }
 
     /// Like [`Self::node`], but returns a shared reference.
-    pub(super) fn node_ref(&self, name: &str) -> anyhow::Result<&Node> {
+    pub fn node_ref(&self, name: &str) -> anyhow::Result<&Node> {
         let node = self.nodes.iter().find(|node| node.name == name);
         node.with_context(|| format!("no machine {name}"))
     }

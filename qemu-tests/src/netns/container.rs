@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -60,13 +60,13 @@ impl ContainerMachine {
     }
 
     /// Returns the launcher's description of the machine. `network_pid` is a process in the network.
-    fn spec(&self, network_pid: u32) -> anyhow::Result<serde_json::Value> {
+    fn spec(&self, image: &Path, network_pid: u32) -> anyhow::Result<serde_json::Value> {
         let (slot, host) = (u32::try_from(Net::slot())?, self.address.octets()[3]);
         let index = slot * MACHINES_PER_NETWORK + u32::from(host) % MACHINES_PER_NETWORK;
         Ok(serde_json::json!({
             "directory": self.disk(),
             "pid_file": self.folder.join("pid"),
-            "image": Image::from_env()?.folder().canonicalize()?,
+            "image": image.canonicalize()?,
             "state_bytes": 12_u64 << 30,
             "uuid": format!("{index:08x}-0000-4000-8000-000000000000"),
             "first_host_id": FIRST_HOST_ID + index * IDS_PER_MACHINE,
@@ -97,7 +97,13 @@ impl System for ContainerMachine {
         Ok(())
     }
 
-    fn power_on(&mut self, _: &Net, _: &NodeBinaries) -> anyhow::Result<()> {
+    fn power_on(&mut self, _: &Net, programs: &NodeBinaries) -> anyhow::Result<()> {
+        // Only a blank disk is installed from the image.
+        let image = if programs.has_agent {
+            Image::from_env()?.folder().to_owned()
+        } else {
+            super::kubeadm::create_image(&self.folder.join("image"))?
+        };
         std::fs::create_dir_all(self.disk())?;
         put(&self.disk().join("enrolment"), &self.enrolment)?;
         self.boot_start = self.log().len();
@@ -109,7 +115,7 @@ impl System for ContainerMachine {
             .arg(self.folder.join("console.log"))
             .stdin(Stdio::piped())
             .spawn()?;
-        let spec = self.spec(starter.id())?.to_string();
+        let spec = self.spec(&image, starter.id())?.to_string();
         let stdin = starter.stdin.take();
         stdin.context("no pipe")?.write_all(spec.as_bytes())?;
         ensure!(starter.wait()?.success(), "the launcher did not start");

@@ -64,7 +64,8 @@ impl LocalEtcdctl<'_> {
         self.run_with(&self.0.path(PKI)?, args, deadline)
     }
 
-    fn run_with(
+    /// Like [`Self::run`], with the CA and the health check's certificate in `pki`.
+    pub fn run_with(
         &self,
         pki: &Path,
         args: &[&str],

@@ -1,92 +1,123 @@
-//! Runs real kubeadm on a machine without the agent. `node-double` runs the static pods. A real
-//! kubelet, without a container runtime, requests the node's certificate and is then stopped.
+//! Runs real kubeadm on a container machine without the agent. The machine is the node image's Debian
+//! root with a persistent `/etc`, and pulls its container images from the test's registry.
 
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixListener;
+use std::fs::File;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 
+use anyhow::Context;
+use data_encoding::BASE64;
+use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 
+use super::net::Net;
 use super::node::Node;
-use crate::put;
+use crate::{Image, Registry, put};
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 const TOKEN: &str = "abcdef.0123456789abcdef";
 const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
-const RUNTIME: &str = "/run/containerd/containerd.sock";
 
-/// A mock `systemctl` for kubeadm. It also obtains the kubelet's client certificate.
-const SYSTEMCTL: &str = r#"#!/bin/sh
-case "$1 $2" in "start kubelet" | "restart kubelet") ;; *) exit 0 ;; esac
-(
-    if [ -e /etc/kubernetes/bootstrap-kubelet.conf ]; then
-        . /var/lib/kubelet/kubeadm-flags.env
-        ask() {
-            kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf \
-                --kubeconfig=/etc/kubernetes/kubelet.conf --config=/var/lib/kubelet/config.yaml \
-                --fail-cgroupv1=false $KUBELET_KUBEADM_ARGS &
-        }
-        ask
-        until [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ]; do
-            sleep 0.1
-            kill -0 $! || ask
-        done
-        kill $!
-    fi
-) >>/var/log/kubelet.log 2>&1 </dev/null &
-exec busctl --quiet --address=unix:path=/run/dbus/system_bus_socket call org.freedesktop.systemd1 \
-    /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager StartUnit ss kubelet.service replace
-"#;
+/// Makes `/etc` persistent, and runs the boot script there.
+const BOOT_UNIT: &str = "[Unit]
+RequiresMountsFor=/var /opt
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=mkdir -p /var/etc/upper /var/etc/work
+ExecStart=mount -t overlay -o lowerdir=/etc,upperdir=/var/etc/upper,workdir=/var/etc/work,userxattr etc /etc
+ExecStart=sh -c '! test -e /etc/rc.local || sh -e /etc/rc.local'
+";
 
-/// A mock `crictl` that reports every image as present.
-const CRICTL: &str = "#!/bin/sh\nexit 0\n";
-
-/// A machine on which kubeadm can run.
-pub struct Kubeadm<'a> {
-    node: &'a Node,
-    version: String,
-    /// The real kubelet blocks on this socket while it requests its certificate.
-    _runtime: UnixListener,
+/// Returns the image of machines without the agent: `MACHINED_OLD_IMAGE`, or the image under test.
+fn base_image() -> anyhow::Result<Image> {
+    std::env::var_os("MACHINED_OLD_IMAGE")
+        .map_or_else(Image::from_env, |path| Image::open(Path::new(&path)))
 }
 
+/// Creates an image in `folder` that boots without the agent.
+pub(super) fn create_image(folder: &Path) -> anyhow::Result<PathBuf> {
+    let base = base_image()?.folder().canonicalize()?;
+    if !folder.exists() {
+        std::fs::create_dir_all(folder)?;
+        std::os::unix::fs::symlink(base.join("disk.raw"), folder.join("disk.raw"))?;
+    }
+    let cmdline = format!(
+        "{} systemd.mask=machined.service systemd.mask=machined-embedded-image.service \
+         systemd.wants=etc.service systemd.set_credential_binary=systemd.extra-unit.etc.service:{}",
+        std::fs::read_to_string(base.join("cmdline"))?.trim(),
+        BASE64.encode(BOOT_UNIT.as_bytes())
+    );
+    put(&folder.join("cmdline"), &cmdline)?;
+    Ok(folder.to_owned())
+}
+
+/// A machine on which kubeadm can run.
+pub struct Kubeadm<'a>(pub &'a Node);
+
 impl<'a> Kubeadm<'a> {
-    /// Prepares a running machine. The programs of `older_minors`, such as `v1.36` and `v3.6`,
-    /// replace the newest programs.
-    pub fn install(node: &'a Node, older_minors: &[&str]) -> anyhow::Result<Self> {
-        let script = format!(
-            "mkdir -p /stand-in /etc/cni/net.d /run/containerd; hostname {}; \
-             echo {{}} >/etc/cni/net.d/10-test.conflist; ln -s /opt/kubernetes/kubelet /stand-in; \
-             for minor in {}; do cd /opt/kubernetes/$minor; ln -sf $PWD/* /stand-in; done; \
-             kubeadm version -o short",
-            node.name,
-            older_minors.join(" ")
-        );
-        let version = node.sh(&script, 30)?.trim().to_owned();
-        for (name, text) in [("systemctl", SYSTEMCTL), ("crictl", CRICTL)] {
-            let path = node.path("/stand-in")?.join(name);
-            put(&path, text)?;
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?;
-        }
-        Ok(Self {
-            node,
-            version,
-            _runtime: UnixListener::bind(node.path(RUNTIME)?)?,
-        })
+    /// The mirror of every registry. kubeadm's images are below `/v2/k8s`.
+    pub const REGISTRY: &'static str = "http://192.0.2.1:5000";
+
+    /// Serves kubeadm's images in the operator's network.
+    pub fn start_registry(home: &Path) -> anyhow::Result<Registry> {
+        let (own, image) = (File::open("/proc/thread-self/ns/net")?, base_image()?);
+        Net::enter_operator_namespace()?;
+        let address = (Ipv4Addr::UNSPECIFIED, 5000).into();
+        let registry = Registry::with_node_binaries_at(address, home, &image);
+        setns(own, CloneFlags::CLONE_NEWNET)?;
+        registry
     }
 
-    /// Runs `kubeadm init` with `args`. `cluster` has fields of the ClusterConfiguration.
-    pub fn init(&self, args: &str, mut cluster: Value) -> anyhow::Result<()> {
+    /// Installs kubeadm on a machine that has just been powered on, and pulls kubeadm's images.
+    pub fn install(node: &'a Node) -> anyhow::Result<Self> {
+        crate::until(60, "the machine to boot", || {
+            node.sh("systemctl is-active etc.service", 30).map(|_| true)
+        })?;
+        let programs = std::env::var("KUBERNETES_BINARIES").context("no KUBERNETES_BINARIES")?;
+        let program = std::fs::read(Path::new(&programs).join("kubeadm"))?;
+        node.write_file("/opt/kubernetes/kubeadm", &program)?;
+        let script = include_str!("kubeadm.sh");
+        node.sh(
+            &format!("name={} registry={}\n{script}", node.name, Self::REGISTRY),
+            300,
+        )?;
+        Ok(Self(node))
+    }
+
+    /// Runs `kubeadm init`. `settings` has the fields of the `cluster`, `kubelet` and `proxy`
+    /// configurations.
+    pub fn init(&self, args: &str, settings: &Value) -> anyhow::Result<()> {
         let mut init = self.node_config("InitConfiguration");
         init["bootstrapTokens"] = json!([{ "token": TOKEN }]);
         init["certificateKey"] = KEY.into();
-        init["localAPIEndpoint"]["advertiseAddress"] = json!(self.node.address);
-        cluster["apiVersion"] = API_VERSION.into();
-        cluster["kind"] = "ClusterConfiguration".into();
-        cluster["kubernetesVersion"] = json!(self.version);
+        init["localAPIEndpoint"]["advertiseAddress"] = json!(self.0.address);
+        let document = |key: &str, version: &str, kind: &str| {
+            let mut document = settings[key].clone();
+            (document["apiVersion"], document["kind"]) = (version.into(), kind.into());
+            document
+        };
+        let mut cluster = document("cluster", API_VERSION, "ClusterConfiguration");
+        cluster["kubernetesVersion"] = self.0.sh("kubeadm version -o short", 30)?.trim().into();
         cluster["networking"]["podSubnet"] = "10.244.0.0/16".into();
-        self.run(
-            &format!("init {args}"),
-            &format!("{init}\n---\n{cluster}\n"),
-        )
+        // The remaining settings avoid what a user namespace forbids.
+        let mut kubelet = document(
+            "kubelet",
+            "kubelet.config.k8s.io/v1beta1",
+            "KubeletConfiguration",
+        );
+        kubelet["featureGates"]["KubeletInUserNamespace"] = true.into();
+        (kubelet["failSwapOn"], kubelet["failCgroupV1"]) = (false.into(), false.into());
+        kubelet["volumePluginDir"] = "/var/lib/kubelet/volumeplugins".into();
+        let mut proxy = document(
+            "proxy",
+            "kubeproxy.config.k8s.io/v1alpha1",
+            "KubeProxyConfiguration",
+        );
+        proxy["conntrack"] =
+            json!({ "maxPerCore": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s" });
+        let documents = [init, cluster, kubelet, proxy].map(|document| document.to_string());
+        self.run(&format!("init {args}"), &documents.join("\n---\n"))
     }
 
     /// Joins the cluster at `endpoint`, as a `controlplane` or a `worker`.
@@ -94,27 +125,24 @@ impl<'a> Kubeadm<'a> {
         let mut join = self.node_config("JoinConfiguration");
         join["discovery"]["bootstrapToken"] = json!({ "apiServerEndpoint": endpoint, "token": TOKEN, "unsafeSkipCAVerification": true });
         if role == "controlplane" {
-            join["controlPlane"] = json!({ "certificateKey": KEY, "localAPIEndpoint": { "advertiseAddress": self.node.address } });
+            join["controlPlane"] = json!({ "certificateKey": KEY, "localAPIEndpoint": { "advertiseAddress": self.0.address } });
         }
-        self.run("join --ignore-preflight-errors=all", &join.to_string())
+        self.run("join", &join.to_string())
     }
 
     fn node_config(&self, kind: &str) -> Value {
-        let Node { name, address, .. } = self.node;
         json!({ "apiVersion": API_VERSION, "kind": kind, "nodeRegistration": {
-            "name": name,
-            "criSocket": format!("unix://{RUNTIME}"),
-            "kubeletExtraArgs": [
-                { "name": "node-ip", "value": address },
-                { "name": "hostname-override", "value": name },
-            ],
+            "kubeletExtraArgs": [{ "name": "node-ip", "value": self.0.address }],
+            "ignorePreflightErrors": ["all"],
         }})
     }
 
+    /// Syncs afterwards, because kubeadm does not, and a test may cut the power at once.
     fn run(&self, args: &str, config: &str) -> anyhow::Result<()> {
-        put(&self.node.path("/stand-in/kubeadm.yaml")?, config)?;
-        let script =
-            format!("exec kubeadm {args} --config /stand-in/kubeadm.yaml >>/var/log/kubeadm.log");
-        self.node.sh(&script, 300).map(drop)
+        self.0.write_file("/etc/kubeadm.yaml", config.as_bytes())?;
+        let script = format!(
+            "kubeadm {args} --config /etc/kubeadm.yaml >>/var/log/kubeadm.log; sync -f /var"
+        );
+        self.0.sh(&script, 400).map(drop)
     }
 }

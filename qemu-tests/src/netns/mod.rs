@@ -2,7 +2,6 @@
 //! The machines are [container machines or mock machines](Backend). This needs root. Nothing is visible
 //! outside the namespaces or outlives the test.
 
-mod bare;
 pub mod clock;
 mod cluster;
 mod container;
@@ -16,7 +15,6 @@ mod operator;
 mod programs;
 mod releases;
 
-pub use bare::AgentlessCluster;
 pub use cluster::{Cluster, VIRTUAL_IP};
 pub use etcd::{EtcdMemberStatus, LocalEtcdctl};
 pub use kubeadm::Kubeadm;

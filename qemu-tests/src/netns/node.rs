@@ -1,6 +1,8 @@
 //! One machine in a test network, with its disk, power switch and console.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::Signal;
@@ -176,12 +178,11 @@ impl Node {
         Ok(words.split(' ').map(str::to_owned).collect())
     }
 
-    /// Runs a shell script on the machine and returns its output. Programs in `/stand-in` take
-    /// precedence.
+    /// Runs a shell script on the machine and returns its output.
     pub fn sh(&self, script: &str, seconds: u64) -> anyhow::Result<String> {
         let prefix = self.exec_prefix()?;
         let mut args: Vec<_> = prefix[1..].iter().map(String::as_str).collect();
-        let path = "PATH=/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin";
+        let path = "PATH=/opt/kubernetes:/usr/sbin:/usr/bin";
         args.extend(["/usr/bin/env", "-i", path, "HOME=/tmp", "sh", "-ec", script]);
         let output = run(Path::new(&prefix[0]), &args, &[], seconds)?;
         ensure!(
@@ -191,6 +192,20 @@ impl Node {
             output.stderr
         );
         Ok(output.stdout)
+    }
+
+    /// Writes a file as the machine's root, and creates its directory.
+    pub fn write_file(&self, path: &str, content: &[u8]) -> anyhow::Result<()> {
+        let prefix = self.exec_prefix()?;
+        let script = r#"mkdir -p "${0%/*}"; cat >"$0""#;
+        let mut child = Command::new(&prefix[0])
+            .args(&prefix[1..])
+            .args(["/usr/bin/env", "-i", "sh", "-ec", script, path])
+            .stdin(Stdio::piped())
+            .spawn()?;
+        child.stdin.take().context("no pipe")?.write_all(content)?;
+        ensure!(child.wait()?.success(), "cannot write {path}");
+        Ok(())
     }
 
     /// Returns the messages that a container machine's unit has logged since the machine booted.

@@ -26,6 +26,8 @@ pub struct NodeBinaries {
     pub double: Option<PathBuf>,
     /// The agent.
     pub machined: PathBuf,
+    /// Whether a container machine with a blank disk gets the agent.
+    pub has_agent: bool,
     /// The directory of the control plane binaries.
     pub kubernetes: PathBuf,
     /// How many seconds all nodes' clocks are ahead of the host's, if clock shifting is enabled.
@@ -33,12 +35,6 @@ pub struct NodeBinaries {
 }
 
 impl NodeBinaries {
-    /// Removes the agent, for machines that another tool manages.
-    pub(super) fn without_agent(self) -> Self {
-        let machined = PathBuf::new();
-        Self { machined, ..self }
-    }
-
     /// Reads the paths from the environment variables that the `just` recipe sets.
     pub fn from_env(backend: Backend<'_>) -> anyhow::Result<Self> {
         let path = |variable: &str| {
@@ -54,6 +50,7 @@ impl NodeBinaries {
                 Backend::Mock(double) => Some(double.into()),
             },
             machined: path("MACHINED")?,
+            has_agent: true,
             kubernetes: path("KUBERNETES_BINARIES")?,
             clock_offset: None,
         })

@@ -2,7 +2,7 @@
 # Makes a node's root and becomes its first process, in namespaces of its own.
 # Of the host it has /usr and nothing else. What is on its disk is in $NODE/disk and
 # outlives its power; everything else is in memory, as on a machine of ours.
-# Environment: NODE, DOUBLE, MACHINED (none: the machine is somebody else's), KUBERNETES.
+# Environment: NODE, DOUBLE, MACHINED, KUBERNETES.
 set -eu
 root=$NODE/root
 mkdir -p "$root" "$NODE/disk/lib/etcd" "$NODE/disk/lib/machined" "$NODE/disk/lib/kubelet" \
@@ -35,7 +35,7 @@ mount --bind -o ro "$NODE/credentials" run/credentials
 mkdir -p "$NODE/dmi" run/dmi
 mount --bind "$NODE/dmi" run/dmi
 mount --bind -o ro "$KUBERNETES" opt/kubernetes
-for program in "$DOUBLE" ${MACHINED:+"$MACHINED"}; do
+for program in "$DOUBLE" "$MACHINED"; do
     name=$(basename "$program")
     : >"opt/$name"
     mount --bind -o ro "$program" "opt/$name"
@@ -49,14 +49,6 @@ cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom dev/
 ln -s /proc/self/fd dev/fd
 mkfifo dev/console
 mount -t proc none proc
-# A real kubelet looks for its control groups; nothing of this machine's is its to change.
-if [ -z "$MACHINED" ]; then
-    mkdir sys
-    mount --rbind /sys sys
-    cut -d ' ' -f 2 /proc/self/mounts | grep "^$root/sys" | while read -r mounted; do
-        mount -o remount,bind,ro "$mounted"
-    done
-fi
 # The double says there which version runs.
 if [ -d var/slots ]; then
     : >run/os-release

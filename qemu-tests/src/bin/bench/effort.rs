@@ -18,8 +18,6 @@ pub struct Effort {
     pub seconds: f64,
     /// CPU seconds used by all processes on this host.
     pub cpu_seconds: f64,
-    /// The fraction of the host's total CPU capacity that was used.
-    pub busy: f64,
 }
 
 impl Stopwatch {
@@ -41,7 +39,6 @@ impl Stopwatch {
         Ok(Effort {
             seconds,
             cpu_seconds: busy * processors * seconds,
-            busy,
         })
     }
 }

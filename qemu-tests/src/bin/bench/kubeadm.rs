@@ -1,71 +1,62 @@
-//! The baseline for the join benchmark: real kubeadm builds a three-node cluster on the same kind
-//! of machines, one node at a time as its guide describes.
+//! The baseline for the benchmarks of clusters: real kubeadm builds a cluster on container machines,
+//! one control plane at a time as its guide describes.
 
-use std::path::Path;
-use std::time::Duration;
-
-use qemu_tests::netns::{AgentlessCluster, ENDPOINT, Kubeadm, Net};
-use qemu_tests::{Deadline, run_quietly};
+use anyhow::Context;
+use qemu_tests::netns::{Cluster, ENDPOINT, Kubeadm};
+use qemu_tests::{Registry, put};
 use serde_json::json;
 
-use crate::effort::{Effort, Stopwatch};
-use crate::join::ALL;
-use crate::settings::Settings;
-
-/// Measures from the start of `kubeadm init` until the last join has finished and all nodes are
-/// Ready.
-pub fn round(settings: &Settings) -> anyhow::Result<Effort> {
-    let (bare, took) = cluster(settings)?;
-    bare.done();
-    Ok(took)
+/// Machines that have kubeadm, its container images and a pod network.
+pub struct KubeadmCluster {
+    pub machines: Cluster,
+    _registry: Registry,
 }
 
-/// Like [`round`], but also returns the running machines.
-pub fn cluster(settings: &Settings) -> anyhow::Result<(AgentlessCluster, Effort)> {
-    let bare = AgentlessCluster::new("bench-kubeadm", &settings.double, &ALL)?;
-    let machines = bare.nodes.iter().map(|node| Kubeadm::install(node, &[]));
-    let machines = machines.collect::<Result<Vec<_>, _>>()?;
-    let endpoint = format!("{ENDPOINT}:6443");
-    let stopwatch = Stopwatch::start()?;
-    for (kubeadm, node) in machines.into_iter().zip(&bare.nodes) {
-        if node.name == ALL[0] {
-            let args = "--upload-certs --skip-phases=preflight,addon/coredns";
-            let config = json!({ "controlPlaneEndpoint": endpoint });
-            kubeadm.init(args, config)?;
-        } else {
-            kubeadm.join(&endpoint, "controlplane")?;
+impl KubeadmCluster {
+    pub fn prepare(names: &[&str]) -> anyhow::Result<Self> {
+        let mut machines = Cluster::without_configs("bench-kubeadm", names)?;
+        let registry = Kubeadm::start_registry(machines.home())?;
+        for (index, name) in names.iter().enumerate() {
+            let node = Kubeadm::install(machines.power_on_without_agent(name)?)?.0;
+            let config = json!({ "cniVersion": "1.0.0", "name": "bridge", "plugins": [{
+                "type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
+                "ipam": { "type": "host-local", "subnet": format!("10.244.{index}.0/24") },
+            }]});
+            node.write_file("/etc/cni/net.d/10.conflist", config.to_string().as_bytes())?;
+            for other in (0..names.len()).filter(|other| *other != index) {
+                let route = format!("10.244.{other}.0/24 via 192.0.2.{}", 11 + other);
+                node.sh(&format!("ip route add {route} proto kernel"), 30)?;
+            }
         }
-        let took = stopwatch.elapsed()?.seconds;
-        eprintln!("bench: kubeadm finished on {} after {took:.1} s", node.name);
+        Ok(Self {
+            machines,
+            _registry: registry,
+        })
     }
-    until_ready(&bare)?;
-    let took = stopwatch.elapsed()?;
-    Ok((bare, took))
-}
 
-fn until_ready(bare: &AgentlessCluster) -> anyhow::Result<()> {
-    let deadline = Deadline::new(180, "kubeadm's nodes to be Ready");
-    let kubeconfig = bare.nodes[0].path("/etc/kubernetes/admin.conf")?;
-    let [nsenter, seat] = Net::operator_prefix();
-    let args = [
-        &seat,
-        "kubectl",
-        "get",
-        "nodes",
-        "-o",
-        "jsonpath={.items[*].status.conditions[?(@.type==\"Ready\")].status}",
-    ];
-    let env = [("KUBECONFIG", kubeconfig.as_path())];
-    loop {
-        let output = run_quietly(Path::new(&nsenter), &args, &env, &deadline)?;
-        let ready = output
-            .stdout
-            .split_whitespace()
-            .filter(|word| *word == "True");
-        if ready.count() == ALL.len() {
-            return Ok(());
+    /// Creates the cluster. The workers join while the other control planes do.
+    pub fn create(&mut self, control_planes: &[&str], workers: &[&str]) -> anyhow::Result<()> {
+        for name in control_planes {
+            self.machines.set_load_balanced(name, true)?;
         }
-        deadline.left()?;
-        std::thread::sleep(Duration::from_millis(250));
+        let (machines, endpoint) = (&self.machines, format!("{ENDPOINT}:6443"));
+        let first = machines.node_ref(control_planes[0])?;
+        let settings = json!({ "cluster": { "controlPlaneEndpoint": endpoint } });
+        Kubeadm(first).init("--upload-certs --skip-phases=preflight", &settings)?;
+        let kubeconfig = first.sh("cat /etc/kubernetes/admin.conf", 30)?;
+        put(&machines.home().join("kubeconfig"), &kubeconfig)?;
+        let join = |name: &str, role| Kubeadm(machines.node_ref(name)?).join(&endpoint, role);
+        std::thread::scope(|scope| {
+            let joins = workers.iter();
+            let joins: Vec<_> = joins
+                .map(|name| scope.spawn(move || join(name, "worker")))
+                .collect();
+            for name in &control_planes[1..] {
+                join(name, "controlplane")?;
+            }
+            joins
+                .into_iter()
+                .try_for_each(|thread| thread.join().ok().context("a join panicked")?)
+        })
     }
 }

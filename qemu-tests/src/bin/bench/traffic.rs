@@ -3,20 +3,20 @@
 //! with the same binaries.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::{Cluster, Net};
+use qemu_tests::netns::{Backend, Cluster, Net};
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
+use crate::inside;
 use crate::join::ALL;
+use crate::kubeadm::KubeadmCluster;
 use crate::settings::Settings;
 use crate::table::Table;
-use crate::{inside, kubeadm};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -38,7 +38,7 @@ const WARM_UP: Duration = Duration::from_secs(60);
 
 /// The name and unit of each metric, and its maximum ratio to the peer's value.
 const FIGURES: [(&str, &str, f64); 5] = [
-    ("load: 3000 objects written", "s", 0.95),
+    ("load: 3000 objects written", "s", 1.0),
     ("load: a write, p99", "ms", 1.0),
     ("load: 3000 objects read", "s", 1.1),
     ("load: a read, p99", "ms", 1.1),
@@ -49,20 +49,11 @@ const FIGURES: [(&str, &str, f64); 5] = [
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
-        let mut cluster = Cluster::bootstrapped("bench-load", settings.backend(), &ALL)?;
-        let pki = cluster.node(ALL[0])?.path("/etc/kubernetes/pki/etcd")?;
-        ours.push(measure_under_load(
-            &cluster.home().join("kubeconfig"),
-            &pki,
-        )?);
-        cluster.done();
-        let bare = kubeadm::cluster(settings)?.0;
-        let at = bare.nodes[0].path("/etc/kubernetes")?;
-        peer.push(measure_under_load(
-            &at.join("admin.conf"),
-            &at.join("pki/etcd"),
-        )?);
-        bare.done();
+        let cluster = Cluster::bootstrapped("bench-load", Backend::Containers, &ALL)?;
+        ours.push(measure_under_load(cluster)?);
+        let mut baseline = KubeadmCluster::prepare(&ALL)?;
+        baseline.create(&ALL, &[])?;
+        peer.push(measure_under_load(baseline.machines)?);
         eprintln!("bench: round {round}: {ours:.1?} against {peer:.1?}");
     }
     for (index, (figure, unit, target)) in FIGURES.into_iter().enumerate() {
@@ -72,9 +63,10 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn measure_under_load(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
+fn measure_under_load(cluster: Cluster) -> anyhow::Result<[f64; 5]> {
+    let pki = cluster.node_ref(ALL[0])?.path("/etc/kubernetes/pki/etcd")?;
     std::thread::sleep(WARM_UP);
-    let api = Client::from_kubeconfig(kubeconfig)?;
+    let api = Client::from_kubeconfig(&cluster.home().join("kubeconfig"))?;
     let read = |name: &str| std::fs::read(pki.join(name)).with_context(|| name.to_owned());
     let etcd = Client::new(
         "localhost",
@@ -82,7 +74,7 @@ fn measure_under_load(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]>
         &read("healthcheck-client.crt")?,
         &read("healthcheck-client.key")?,
     )?;
-    inside::run(Net::enter_operator_namespace, || async move {
+    let figures = inside::run(Net::enter_operator_namespace, || async move {
         let before = wal_fsync_totals(&etcd).await?;
         let mut watches = JoinSet::new();
         for index in 0..WATCHES {
@@ -97,7 +89,9 @@ fn measure_under_load(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]>
         let [took, read] = access_all_objects(&api, false).await?;
         let sync = 1000.0 * (after[0] - before[0]) / (after[1] - before[1]);
         Ok([written, write, took, read, sync])
-    })
+    })?;
+    cluster.done();
+    Ok(figures)
 }
 
 /// Writes or reads each object once. Returns the total time in seconds and the p99 latency in

@@ -1,7 +1,6 @@
 //! Mocks `machined.service`: runs the agent under test and restarts it whenever it exits.
 
 use std::fs::File;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -21,15 +20,7 @@ const CREDENTIALS: &str = "/run/credentials";
 /// The node's own DMI strings, because the host may be a cloud VM.
 const DMI_DIR: &str = "/run/dmi";
 
-/// Returns `false` on a machine for kubeadm, which has no agent.
-pub(crate) fn is_installed() -> bool {
-    Path::new(AGENT_PROGRAM).exists()
-}
-
 pub(crate) async fn supervise(units: Units) -> anyhow::Result<()> {
-    if !is_installed() {
-        return std::future::pending().await;
-    }
     loop {
         let log = File::options().create(true).append(true).open(LOG)?;
         let invocation_id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;

@@ -149,8 +149,7 @@ fn spawn(spec: &PodSpec, log: File) -> anyhow::Result<Child> {
     let mut child = Command::from(clock::command(&program))
         .args(words)
         .env_clear()
-        // kubeadm's manifests name binaries without a path, and rely on the container image's PATH.
-        .env("PATH", "/stand-in:/opt/kubernetes:/usr/sbin:/usr/bin")
+        .env("PATH", "/opt/kubernetes:/usr/sbin:/usr/bin")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

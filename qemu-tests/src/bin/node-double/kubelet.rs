@@ -144,7 +144,7 @@ pub(crate) async fn healthz(units: Units) -> anyhow::Result<()> {
     }
 }
 
-pub(crate) fn manifests() -> std::io::Result<BTreeMap<String, String>> {
+fn manifests() -> std::io::Result<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(MANIFESTS)? {
         let path = entry?.path();

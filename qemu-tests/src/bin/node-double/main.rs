@@ -14,7 +14,6 @@ mod image;
 mod init;
 mod kubelet;
 mod manifest;
-mod mirror_pods;
 mod oneshot;
 mod report;
 mod services;

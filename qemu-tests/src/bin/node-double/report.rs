@@ -9,8 +9,8 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use crate::http::KubectlProxy;
+use crate::image;
 use crate::units::Units;
-use crate::{agent, image, mirror_pods};
 
 const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
@@ -92,11 +92,7 @@ async fn sync_node(
         node.renew_lease(proxy).await?;
         *last = Some((Instant::now(), ready));
     }
-    Node::sync_pods(proxy, &pods).await?;
-    if code == 200 && !agent::is_installed() {
-        mirror_pods::sync(proxy, &node.name, &pods).await?;
-    }
-    Ok(())
+    Node::sync_pods(proxy, &pods).await
 }
 
 /// Writes the kubeconfig as a worker's kubelet does: from the bootstrap kubeconfig and its own
@@ -118,7 +114,7 @@ struct Node {
     taints: Vec<Value>,
 }
 
-/// On machines for kubeadm and with simulated OS images, returns the version of the kubelet that
+/// On machines with simulated OS images, returns the version of the kubelet that
 /// these environment variables select. The result is cached until the next boot.
 fn version(variables: &str) -> &'static str {
     static VERSION: OnceLock<String> = OnceLock::new();
@@ -127,13 +123,9 @@ fn version(variables: &str) -> &'static str {
             "kubelet",
             variables,
             "KUBELET_PROGRAMS",
-            if agent::is_installed() {
-                "/usr/lib/kubernetes/bin"
-            } else {
-                "/stand-in"
-            },
+            "/usr/lib/kubernetes/bin",
         );
-        let has_version = Path::new("/var/slots").exists() || !agent::is_installed();
+        let has_version = Path::new("/var/slots").exists();
         let value = has_version.then(|| {
             std::process::Command::new(program)
                 .arg("--version")
@@ -207,11 +199,6 @@ impl Node {
         } else {
             "network plugin is not ready: cni config uninitialized"
         };
-        let os = if agent::is_installed() {
-            "machined OS"
-        } else {
-            "Debian GNU/Linux"
-        };
         let resources =
             json!({ "cpu": "2", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi" });
         json!({
@@ -225,7 +212,7 @@ impl Node {
                 condition("PIDPressure", false, "enough"),
                 condition("Ready", ready, message),
             ],
-            "nodeInfo": { "osImage": os, "kubeletVersion": self.version },
+            "nodeInfo": { "osImage": "machined OS", "kubeletVersion": self.version },
             "capacity": resources,
             "allocatable": resources,
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } },

@@ -5,13 +5,11 @@ use anyhow::Context;
 use super::{Backend, Cluster, Net, Node, NodeBinaries, TestDir, address};
 
 impl Cluster {
-    /// Creates powered-off machines without configs, and a load balancer without enabled backends.
-    pub fn without_configs(
-        test_name: &str,
-        backend: Backend<'_>,
-        names: &[&str],
-    ) -> anyhow::Result<Self> {
-        let (shop, programs) = (TestDir::new(test_name)?, NodeBinaries::from_env(backend)?);
+    /// Creates powered-off container machines without configs, and a load balancer without enabled
+    /// backends.
+    pub fn without_configs(test_name: &str, names: &[&str]) -> anyhow::Result<Self> {
+        let shop = TestDir::new(test_name)?;
+        let programs = NodeBinaries::from_env(Backend::Containers)?;
         let nodes = names.iter().enumerate();
         let nodes = nodes
             .map(|(index, name)| Node::new(&programs, shop.path(), (name, &address(index)), b""));
@@ -33,7 +31,11 @@ impl Cluster {
     /// Powers on a machine with an OS that has no agent.
     pub fn power_on_without_agent(&mut self, name: &str) -> anyhow::Result<&Node> {
         let (node, net, programs) = self.node_with_environment(name)?;
-        node.power_on(net, &programs.clone().without_agent())?;
+        let programs = NodeBinaries {
+            has_agent: false,
+            ..programs.clone()
+        };
+        node.power_on(net, &programs)?;
         Ok(node)
     }
 

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Backend, Cluster, LocalEtcdctl, Net};
-use qemu_tests::{Deadline, put, run_quietly};
+use qemu_tests::netns::{Cluster, Kubeadm, LocalEtcdctl, Net};
+use qemu_tests::{Deadline, Image, put, run_quietly};
 use serde_json::{Value, json};
 
-const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
+use crate::workload::Workload;
 
 /// Limits the kills of one command, in case its output never repeats.
 const MAX_KILLS: usize = 40;
@@ -30,8 +31,11 @@ pub struct Scenario {
     /// The old and new control planes that are currently in the cluster.
     pub control_planes: BTreeSet<&'static str>,
     pub external_etcd: Option<&'static str>,
-    /// Fields of kubeadm's ClusterConfiguration.
-    pub kubeadm_config: Value,
+    /// The settings for `kubeadm init`.
+    pub kubeadm: Value,
+    pub workload: Option<Workload>,
+    /// The periods in which requests may fail.
+    pub faults: Vec<Range<Instant>>,
     started: Instant,
     current_step: String,
     failures: Vec<String>,
@@ -46,11 +50,13 @@ impl Scenario {
         body: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut test = Self {
-            cluster: Cluster::without_configs(test_name, MOCK, names)?,
+            cluster: Cluster::without_configs(test_name, names)?,
             endpoint,
             control_planes: BTreeSet::new(),
             external_etcd: None,
-            kubeadm_config: json!({ "controlPlaneEndpoint": format!("{endpoint}:6443") }),
+            kubeadm: json!({ "cluster": { "controlPlaneEndpoint": format!("{endpoint}:6443") } }),
+            workload: None,
+            faults: Vec::new(),
             started: Instant::now(),
             current_step: String::new(),
             failures: Vec::new(),
@@ -58,12 +64,14 @@ impl Scenario {
         for directory in ["demo", "host-files"] {
             std::fs::create_dir(test.cluster.home().join(directory))?;
         }
+        Net::enter_operator_namespace()?;
+        let (home, image) = (test.cluster.home(), Image::from_env()?);
+        let mut registry = Kubeadm::start_registry(home)?;
+        let folders = [image.folder(), home].map(|path| path.display().to_string());
+        registry.fill("addons.sh", &[&folders[0], &folders[1]])?;
         if let Err(error) = body(&mut test) {
-            eprintln!(
-                "{}",
-                test.sh("tail -n 25 ../*/console.log ../*/log/machined.log || true")?
-            );
             test.check(false, format!("cannot continue: {error:#}"));
+            test.save_logs(names);
         }
         ensure!(
             test.failures.is_empty(),
@@ -72,6 +80,16 @@ impl Scenario {
         );
         test.cluster.done();
         Ok(())
+    }
+
+    /// Saves the journals and the pods' logs in the test's directory.
+    fn save_logs(&self, names: &[&str]) {
+        for name in names {
+            let logs = self.on(name, "journalctl; tail -n 100 /var/log/pods/*/*/* || true");
+            let _ = logs.and_then(|text| put(&self.path(&format!("../{name}.log")), &text));
+        }
+        let pods = self.sh("kubectl --request-timeout=10s get -A -o wide nodes,pods,events");
+        eprintln!("{}", pods.unwrap_or_default());
     }
 
     fn log(&self, text: &str) {
@@ -131,7 +149,7 @@ impl Scenario {
             Path::new(&nsenter),
             &args,
             &env,
-            &Deadline::new(120, script),
+            &Deadline::new(180, script),
         )?;
         ensure!(output.code == 0, "`{script}` failed: {}", output.stderr);
         Ok(output.stdout)
@@ -143,20 +161,32 @@ impl Scenario {
         )?)
     }
 
+    /// Runs a script on a machine, and syncs the files that the script has written.
+    pub fn on(&self, name: &str, script: &str) -> anyhow::Result<String> {
+        let script = format!("{script}\nsync -f /var");
+        self.cluster.node_ref(name)?.sh(&script, 120)
+    }
+
+    pub fn address(&self, name: &str) -> String {
+        self.cluster.node_ref(name).unwrap().address.clone()
+    }
+
     /// Returns kubectl's flag for a control plane's own API server.
-    pub fn server_flag(&mut self, name: &str) -> anyhow::Result<String> {
-        Ok(format!(
-            "--server=https://{}:6443",
-            self.cluster.node(name)?.address
-        ))
+    pub fn server_flag(&self, name: &str) -> String {
+        format!("--server=https://{}:6443", self.address(name))
     }
 
     pub fn etcdctl(&mut self, args: &str) -> anyhow::Result<String> {
         let name = self.external_etcd.or(self.control_planes.first().copied());
-        let client = LocalEtcdctl(self.cluster.node(name.context("no etcd member")?)?);
+        let node = self.cluster.node_ref(name.context("no etcd member")?)?;
+        let mut pki = self.path("../etcd-client");
+        if !pki.exists() {
+            pki = node.path("/etc/kubernetes/pki/etcd")?;
+        }
+        let words: Vec<_> = args.split(' ').collect();
         let deadline = Deadline::new(20, format!("etcdctl {args}"));
         loop {
-            let output = client.run(&args.split(' ').collect::<Vec<_>>(), &deadline)?;
+            let output = LocalEtcdctl(node).run_with(&pki, &words, &deadline)?;
             if output.code == 0 {
                 return Ok(output.stdout);
             }
@@ -172,7 +202,7 @@ impl Scenario {
         args: &str,
         mut interrupt: impl FnMut(&str) -> bool,
     ) -> anyhow::Result<(Option<i32>, String)> {
-        let deadline = Deadline::new(900, format!("machinectl {args}"));
+        let deadline = Deadline::new(1800, format!("machinectl {args}"));
         let log = File::create(self.path("../machinectl.log"))?;
         let mut command = self.cluster.operator_command("machinectl")?;
         command
@@ -241,9 +271,9 @@ impl Scenario {
     /// Kills an agent, and waits until the restarted agent listens.
     fn kill_agent(&mut self, name: &str) -> anyhow::Result<()> {
         let node = self.cluster.node(name)?;
-        node.kill("machined.service")?;
+        node.restart_by_kill("machined.service")?;
         let connect = format!("bash -c ': </dev/tcp/{}/50000'", node.address);
-        self.sh(&format!("sleep 1; until {connect}; do sleep 0.2; done"))
+        self.sh(&format!("until {connect}; do sleep 0.2; done"))
             .map(drop)
     }
 }

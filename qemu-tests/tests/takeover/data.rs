@@ -46,6 +46,12 @@ impl ExistingData {
         })
     }
 
+    /// Accepts the changes that the operator has made to the objects.
+    pub fn read_objects_again(self, test: &Scenario) -> anyhow::Result<Self> {
+        let objects = read_objects(test)?;
+        Ok(Self { objects, ..self })
+    }
+
     pub fn check_during_takeover(&self, test: &mut Scenario) -> anyhow::Result<()> {
         test.attempt("check Secrets and tokens during the takeover", |test| {
             check_api_servers(test, self.old_encryption)
@@ -68,11 +74,12 @@ impl ExistingData {
         });
         test.attempt("check that the add-ons are replaced", |test| {
             qemu_tests::until(
-                60,
+                180,
                 "kube-proxy and CoreDNS to use the embedded image",
                 || {
                     let addons = test.sh(
-                        "kubectl -n kube-system get daemonsets,deployments -o wide --no-headers",
+                        "kubectl -n kube-system get daemonsets,deployments -o wide --no-headers
+                         kubectl -n kube-system get pods -o jsonpath={..image}",
                     )?;
                     let embedded = addons.matches("localhost/machined/embedded").count();
                     ensure!(
@@ -85,14 +92,19 @@ impl ExistingData {
                 },
             )
         });
+        test.wait_for_pods()?;
         let current = read_objects(test)?;
         for (name, field) in [
             (COREFILE, "/data/Corefile"),
             ("Service kube-system/kube-dns", "/spec/clusterIP"),
+            ("Service kube-system/coredns", "/spec/clusterIP"),
         ] {
+            let Some(before) = self.objects.get(name) else {
+                continue;
+            };
             let now = current.get(name).and_then(|object| object.pointer(field));
             test.check(
-                now == self.objects[name].pointer(field),
+                now == before.pointer(field),
                 format!("{field} of {name} changed to {now:?}"),
             );
         }
@@ -105,7 +117,7 @@ impl ExistingData {
 fn check_api_servers(test: &mut Scenario, encryption: &str) -> anyhow::Result<()> {
     let names = test.control_planes.clone();
     for name in &names {
-        let kubectl = format!("kubectl {} -n shop", test.server_flag(name)?);
+        let kubectl = format!("kubectl {} -n shop", test.server_flag(name));
         let secret = format!("{name}-{}", jiff::Timestamp::now().as_millisecond());
         test.sh(&format!(
             "{kubectl} create secret generic {secret}; {kubectl} create token app --duration 6h \

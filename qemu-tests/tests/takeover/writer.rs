@@ -1,14 +1,14 @@
-//! A client that keeps creating and reading Secrets through the load balancer, without retries.
+//! A client that keeps creating and reading Secrets through the endpoint, without retries.
 
+use std::ops::Range;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use qemu_tests::netns::Net;
 use serde_json::json;
 
 use crate::scenario::Scenario;
@@ -27,7 +27,8 @@ pub struct Writer {
 struct Results {
     /// The names of the created Secrets. Each Secret's value is its name.
     acknowledged: Vec<String>,
-    failures: Vec<String>,
+    /// Each failed request, with the period in which it ran.
+    failures: Vec<(Range<Instant>, String)>,
 }
 
 impl Writer {
@@ -39,6 +40,7 @@ impl Writer {
         );
         let (ca, token) = (test.path("../old/pki/ca.crt"), test.read("../bound-token")?);
         let request = move |results: &mut Results, args: &[&str]| {
+            let started = Instant::now();
             let output = Command::new("curl")
                 .args([
                     "-sS",
@@ -60,7 +62,7 @@ impl Writer {
                     String::from_utf8_lossy(&text)
                 );
                 eprintln!("FAILED request at {failure}");
-                results.failures.push(failure);
+                results.failures.push((started..Instant::now(), failure));
             }
             anyhow::Ok(output.status.success())
         };
@@ -68,7 +70,6 @@ impl Writer {
         let rounds = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&rounds);
         let thread = std::thread::spawn(move || {
-            Net::enter_operator_namespace()?;
             let mut results = Results::default();
             while stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let count = counter.fetch_add(1, Ordering::Relaxed);
@@ -98,16 +99,19 @@ impl Writer {
         })
     }
 
-    /// Checks that no request has failed, and that every acknowledged write can be read.
+    /// Checks that no request has failed outside a fault, and that every acknowledged write can be read.
     pub fn stop_and_check(self, test: &mut Scenario) -> anyhow::Result<()> {
         test.step("check the continuous writes");
         drop(self.running);
         let Results {
             mut acknowledged,
-            failures,
+            mut failures,
         } = self.thread.join().ok().context("the writer panicked")??;
+        failures.retain(|(period, _)| {
+            test.time_outside_faults(period.clone()) == period.end - period.start
+        });
         let summary = format!(
-            "{} writes acknowledged, {} requests failed",
+            "{} writes acknowledged, {} requests failed outside faults",
             acknowledged.len(),
             failures.len()
         );

@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Node, VIRTUAL_IP};
-use qemu_tests::put;
+use qemu_tests::netns::{Kubeadm, VIRTUAL_IP};
 use serde_json::{Value, json};
 
-use crate::old_cluster::OLD_MINORS;
 use crate::scenario::{Kills, Scenario};
 use crate::writer::Writer;
 
-pub const APPLY: &str = "apply --yes --timeout 5m --snapshot-dir ../snapshots";
-pub const RETIRE: &str = "takeover retire --yes --removed-from-load-balancer --timeout 4m";
+pub const APPLY: &str = "apply --yes --timeout 10m --snapshot-dir ../snapshots";
+pub const RETIRE: &str = "takeover retire --yes --removed-from-load-balancer --timeout 8m";
 
 /// Returns the command that imports a copy of `/etc/kubernetes`.
 pub fn import_command(copy: &str, output: &str) -> String {
@@ -27,31 +25,38 @@ pub fn remove_key(mapping: &mut Value, key: &str) {
     }
 }
 
-/// Does the work of the existing pod network's DaemonSet, which is needed after each boot.
-pub fn write_cni_config(node: &Node) -> anyhow::Result<()> {
-    let directory = node.path("/etc/cni/net.d")?;
-    std::fs::create_dir_all(&directory)?;
-    put(&directory.join("10-test.conflist"), "{}")
-}
-
 impl Scenario {
     pub fn import_kubeadm(&mut self) -> anyhow::Result<()> {
-        self.import(&import_command("../old", "."))
+        self.import(&import_command("../old", "."))?;
+        self.check_imported_file();
+        Ok(())
     }
 
+    /// Imports the cluster, and adds the settings of the test's network to the cluster file.
     pub fn import(&mut self, command: &str) -> anyhow::Result<()> {
         self.step("import");
         self.machinectl(command)?;
         eprintln!("{}", self.read("cluster.yaml")?);
+        self.edit("cluster.yaml", |file| {
+            let (machine, registry) = (&mut file["config"]["machine"], Kubeadm::REGISTRY);
+            machine["network"]["nameservers"] = json!(["192.0.2.1"]);
+            machine["containerd"]["registryMirrors"] = json!({
+                "registry.k8s.io": { "endpoints": [format!("{registry}/v2/k8s")], "overridePath": true },
+                "ghcr.io": { "endpoints": [registry] },
+            });
+        })
+    }
+
+    pub fn check_imported_file(&mut self) {
         self.attempt("check the imported file", |test| {
             test.machinectl("validate cluster.yaml")?;
+            test.machinectl("diff")?;
             let diff = test.machinectl_json("diff")?;
             ensure!(diff["blockers"] == json!([]), "{}", diff["blockers"]);
             let status = test.machinectl_json("takeover status")?;
             ensure!(status["readyToFinish"] == false, "{status}");
             Ok(())
         });
-        Ok(())
     }
 
     /// Returns the JSON output of a command that reads the cluster file, whatever its exit code is.
@@ -65,31 +70,14 @@ impl Scenario {
         serde_json::from_str(&output.stdout).context(output.stderr)
     }
 
-    /// Boots a machine from an image with the old and the newest versions, and lists the machine in
-    /// the cluster file.
+    /// Boots a machine with the agent, and lists the machine in the cluster file.
     pub fn install(&mut self, name: &str, role: &str) -> anyhow::Result<()> {
         self.step(format!("install machined on {name}"));
-        let slots = self.path(&format!("../{name}/disk/slots"));
-        std::fs::create_dir_all(&slots)?;
-        put(&slots.join("running"), "1.0.0")?;
-        let programs = std::env::var("KUBERNETES_BINARIES")?;
-        let [kubernetes, etcd] =
-            OLD_MINORS.map(|minor| std::fs::read_to_string(format!("{programs}/{minor}/VERSION")));
-        let kubernetes = format!(
-            "{} {}",
-            std::env::var("KUBERNETES_VERSION")?,
-            kubernetes?.trim()
-        );
-        let etcd = format!("v3.7.0 {}", etcd?.trim());
-        self.cluster
-            .set_bundled_versions(name, "1.0.0", &kubernetes, &etcd)?;
         self.cluster.renew_enrolment_bundle(name)?;
         self.cluster.power_on(&[name])?;
         let node = self.cluster.node(name)?;
         node.console("machined: maintenance", 60)?;
-        write_cni_config(node)?;
-        let config = json!({ "machine": { "nodeAddress": { "subnets": ["192.0.2.0/24"] } } });
-        let entry = json!({ "role": role, "address": node.address, "config": config });
+        let entry = json!({ "role": role, "address": node.address });
         self.edit("cluster.yaml", |file| file["machines"][name] = entry)
     }
 
@@ -101,8 +89,8 @@ impl Scenario {
     /// Joins an installed control plane.
     pub fn join(&mut self, name: &'static str, flags: &str, kills: Kills) -> anyhow::Result<()> {
         self.step(format!("join {name}"));
-        self.add_control_plane(name)?;
         self.apply(flags, kills)?;
+        self.add_control_plane(name)?;
         self.machinectl("context add demo -f cluster.yaml --force")?;
         self.check_etcd_members()?;
         self.attempt("check the snapshots and the imported flags", |test| {
@@ -111,9 +99,9 @@ impl Scenario {
                  done"
             ))?;
             let flag = "grep event-ttl=3h /etc/kubernetes/manifests/kube-apiserver.yaml";
-            test.cluster.node(name)?.sh(flag, 30).map(drop)
+            test.on(name, flag).map(drop)
         });
-        Ok(())
+        self.wait_for_workload()
     }
 
     /// Cuts the power of a new control plane. A request that the machine is serving would always
@@ -126,10 +114,9 @@ impl Scenario {
         self.cluster.cut_power(name)?;
         writer.wait_for_rounds(3)?;
         self.cluster.power_on(&[name])?;
-        let server = self.server_flag(name)?;
+        let server = self.server_flag(name);
         self.cluster
             .until_kubectl(&format!("{server} get --raw /readyz"))?;
-        write_cni_config(self.cluster.node(name)?)?;
         self.cluster.set_load_balanced(name, true)?;
         self.machinectl(&format!("status -n {name} --wait --timeout 3m"))?;
         writer.wait_for_rounds(4)
@@ -163,6 +150,8 @@ impl Scenario {
             "pods -A -l k8s-app=kube-dns --field-selector spec.nodeName={name}"
         ))?;
         self.check(pods["items"] == json!([]), "CoreDNS was not evicted");
+        let pending = self.sh("kubectl get pods -A --field-selector status.phase=Pending")?;
+        self.check(pending.is_empty(), format!("pods are pending: {pending}"));
         self.power_off_and_wipe(name)?;
         self.expect_exit(&command, 0, kills)?;
         let node = self.sh(&format!("kubectl get node {name} --ignore-not-found"))?;
@@ -196,26 +185,32 @@ impl Scenario {
             holders == [from],
             format!("{holders:?} hold the address before its release"),
         );
-        self.cluster
-            .node(from)?
-            .sh(&format!("ip address del {VIRTUAL_IP}/32 dev en0"), 30)?;
         self.edit("cluster.yaml", |file| {
             file["config"]["cluster"]["takeover"]["virtualIPReleased"] = true.into()
         })?;
-        self.apply("", Kills::None)?;
-        self.cluster.until_kubectl("get --raw /readyz")?;
+        self.with_fault(|test| {
+            let release = format!(
+                "ip address del {VIRTUAL_IP}/32 dev eth0; sed -i /{VIRTUAL_IP}/d /etc/rc.local"
+            );
+            test.on(from, &release)?;
+            test.apply("", Kills::None)
+        })?;
         let holders = self.cluster.holders()?;
         ensure!(holders == [to], "{holders:?} hold the address");
         Ok(())
     }
 
-    pub fn finish(&mut self, kills: Kills) -> anyhow::Result<()> {
+    pub fn remove_takeover_section(&mut self) -> anyhow::Result<()> {
         self.step("finish");
         let status = self.machinectl_json("takeover status")?;
         self.check(status["readyToFinish"] == true, status);
         self.edit("cluster.yaml", |file| {
             remove_key(&mut file["config"]["cluster"], "takeover")
-        })?;
+        })
+    }
+
+    /// Applies the file without its takeover section.
+    pub fn finish(&mut self, kills: Kills) -> anyhow::Result<()> {
         self.apply("", kills)?;
         self.attempt("check that the cluster is settled", |test| {
             test.machinectl("status --wait --timeout 3m")?;
@@ -234,18 +229,22 @@ impl Scenario {
         let expected = self
             .external_etcd
             .map_or_else(|| self.control_planes.clone(), |name| [name].into());
+        let url = |name: &&str| format!("https://{}:2380", self.address(name));
+        let expected: BTreeSet<_> = expected.iter().map(url).collect();
         let list = self.etcdctl("member list")?;
         let voters = list.lines().filter(|line| line.ends_with(", false"));
-        let voters: BTreeSet<_> = voters.filter_map(|line| line.split(", ").nth(2)).collect();
+        let voters = voters.filter_map(|line| Some(line.split(", ").nth(3)?.to_owned()));
         ensure!(
-            voters == expected && list.lines().count() == expected.len(),
+            voters.collect::<BTreeSet<_>>() == expected && list.lines().count() == expected.len(),
             "expected the etcd voters {expected:?}:\n{list}"
         );
+        // The test's own etcd is the old cluster's.
+        let old = self.sh("etcd --version | sed -n 's/^etcd Version: //p'")?;
         let status = self.etcdctl("endpoint status --cluster -w json")?;
-        let on_old_version = status.matches(r#""version":"3.6."#).count();
+        let version = format!(r#""version":"{}""#, old.trim());
         self.check(
-            on_old_version == expected.len(),
-            format!("not all members run etcd 3.6: {status}"),
+            status.matches(&version).count() == expected.len(),
+            format!("not all members run etcd {old}: {status}"),
         );
         Ok(())
     }

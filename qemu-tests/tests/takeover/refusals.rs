@@ -224,15 +224,13 @@ pub fn local_volume(test: &mut Scenario, name: &str) -> anyhow::Result<()> {
     test.step(format!("create local data on {name}"));
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "site-agent" },
-        "spec": { "hostNetwork": true, "containers": [{ "name": "main", "image": "none", "command": ["sleep", "1d"] }] },
+        "spec": { "hostNetwork": true, "containers": [{ "name": "main", "image": "registry.k8s.io/tools:1", "args": ["sleep", "1d"] }] },
     });
-    put(
-        &test
-            .cluster
-            .node(name)?
-            .path("/etc/kubernetes/manifests/site-agent.yaml")?,
-        &pod.to_string(),
-    )?;
+    let (node, path) = (
+        test.cluster.node(name)?,
+        "/etc/kubernetes/manifests/site.yaml",
+    );
+    node.write_file(path, pod.to_string().as_bytes())?;
     let host = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [name] });
     let volume = json!({
         "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "site-database" },
@@ -258,4 +256,32 @@ pub fn local_volume(test: &mut Scenario, name: &str) -> anyhow::Result<()> {
         &format!("{RETIRE} {name} --no-wait"),
         "--abandon-local-volumes",
     )
+}
+
+/// Needs an old worker with the StatefulSet, and no other Node that accepts its pods.
+pub fn nowhere_to_run(test: &mut Scenario, name: &str) -> anyhow::Result<()> {
+    test.step("expect a refusal, because the evicted pods could run nowhere");
+    expect_refusal(test, &format!("{RETIRE} {name} --no-wait"), "store-")?;
+    let cordoned = test.get(&format!("node {name}"))?["spec"]["unschedulable"] == true;
+    test.check(!cordoned, "a refused retirement cordoned the Node");
+    Ok(())
+}
+
+/// Starts a DaemonSet whose pod never becomes ready on the new Node `new`.
+pub fn unready_daemon_set(test: &mut Scenario, old: &str, new: &str) -> anyhow::Result<()> {
+    test.step("expect a refusal, because a DaemonSet fails on a new Node");
+    let labels = json!({ "app": "broken" });
+    let daemon_set = json!({
+        "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": { "name": "broken" },
+        "spec": { "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": {
+            "nodeSelector": { "kubernetes.io/hostname": new },
+            "containers": [{ "name": "main", "image": "registry.k8s.io/tools:1", "args": ["false"],
+                             "readinessProbe": { "tcpSocket": { "port": 1 } } }],
+        }}},
+    });
+    test.sh(&format!(
+        "echo '{daemon_set}' | kubectl create --validate=false -f -"
+    ))?;
+    expect_refusal(test, &format!("{RETIRE} {old} --no-wait"), "broken")?;
+    test.sh("kubectl delete daemonset broken").map(drop)
 }

@@ -50,9 +50,7 @@ pub fn upgrade(test: &mut Scenario) -> anyhow::Result<()> {
     test.machinectl("rollout start --kubernetes v1.37 --etcd 3.7")?;
     let mut status = String::new();
     test.cluster
-        .until(600, "the rollout to end", |cluster, deadline| {
-            cluster.complete_pending_reboots()?;
-            crate::steps::write_cni_config(cluster.node("spare")?)?;
+        .until(900, "the rollout to end", |cluster, deadline| {
             status = cluster
                 .machinectl_quietly(&["rollout", "status", "--request-timeout=3s"], deadline)?
                 .stdout;

@@ -44,7 +44,7 @@ pub fn import(test: &mut Scenario) -> anyhow::Result<()> {
             "kubelet": { "image": format!("ghcr.io/siderolabs/kubelet:{version}") },
             "network": {
                 "hostname": "cp1",
-                "interfaces": [{ "interface": "en0", "addresses": ["192.0.2.11/24"], "vip": { "ip": VIRTUAL_IP } }],
+                "interfaces": [{ "interface": "eth0", "addresses": ["192.0.2.11/24"], "vip": { "ip": VIRTUAL_IP } }],
             },
             "features": { "kubePrism": { "enabled": true, "port": 7445 } },
         },
@@ -75,5 +75,7 @@ pub fn import(test: &mut Scenario) -> anyhow::Result<()> {
         &format!("{import} ../mesh.yaml -o ../refused"),
         "KubeSpan",
     )?;
-    test.import(&format!("{import} ../talos.yaml -o ."))
+    test.import(&format!("{import} ../talos.yaml -o ."))?;
+    test.check_imported_file();
+    Ok(())
 }
