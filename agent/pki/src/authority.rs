@@ -4,17 +4,16 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
-use rcgen::{Issuer, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rcgen::{CertificateParams, PublicKeyData, SubjectPublicKeyInfo};
 use rustls_pki_types::CertificateSigningRequestDer;
 use rustls_pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
-use zeroize::Zeroizing;
 
 use crate::leaf::{CertificateLifetime, IssuedCertificate, LeafCertificateSpec};
 use crate::sign::{self, ValidityPeriod};
-use crate::{PkiError, Secret, inspect, key, random};
+use crate::{PkiError, Secret, inspect, issuer, key, random};
 
 /// Identifies one of a cluster's four certificate authorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -123,10 +122,7 @@ impl CertificateAuthority {
         }
         let mut params = sign::ca_params(&name, validity)?;
         params.use_authority_key_identifier_extension = true;
-        let cross = params
-            .signed_by(&*pair, &self.issuer(key::from_pem(&self.key)?)?)
-            .map_err(signing_error(&name))?;
-        Ok((successor, Some(cross.pem())))
+        Ok((successor, Some(self.sign(&params, &*pair, &name)?)))
     }
 
     fn forbids_intermediates(&self) -> Result<bool, PkiError> {
@@ -282,40 +278,20 @@ impl CertificateAuthority {
         rsa: bool,
     ) -> Result<String, PkiError> {
         let params = sign::leaf_params(request, validity, rsa)?;
-        let issuer = self.issuer(key::from_pem(&self.key)?)?;
-        params
-            .signed_by(public, &issuer)
-            .map(|certificate| certificate.pem() + &self.cross_certificates)
-            .map_err(signing_error(&request.common_name))
+        Ok(self.sign(&params, public, &request.common_name)? + &self.cross_certificates)
     }
 
-    fn issuer(&self, pair: Zeroizing<KeyPair>) -> Result<Issuer<'static, ZeroizingKey>, PkiError> {
-        Issuer::from_ca_cert_der(
-            &inspect::first_certificate_der(&self.certificate_pem)?,
-            ZeroizingKey(pair),
-        )
-        .map_err(|error| PkiError::Certificate {
-            problem: error.to_string(),
-        })
-    }
-}
-
-/// A key pair that is zeroed when dropped and implements rcgen's signing traits.
-struct ZeroizingKey(Zeroizing<KeyPair>);
-
-impl PublicKeyData for ZeroizingKey {
-    fn der_bytes(&self) -> &[u8] {
-        self.0.der_bytes()
-    }
-
-    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
-        PublicKeyData::algorithm(&*self.0)
-    }
-}
-
-impl rcgen::SigningKey for ZeroizingKey {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        self.0.sign(message)
+    fn sign(
+        &self,
+        params: &CertificateParams,
+        public: &impl PublicKeyData,
+        common_name: &str,
+    ) -> Result<String, PkiError> {
+        let der = inspect::first_certificate_der(&self.certificate_pem)?;
+        let certificate = inspect::parse_certificate_der(&der)?;
+        let pair = key::from_pem(&self.key)?;
+        issuer::sign_certificate(params, public, &certificate, &pair)
+            .map_err(signing_error(common_name))
     }
 }
 

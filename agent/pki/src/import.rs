@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rcgen::KeyPair;
-use x509_parser::x509::X509Name;
 
 use crate::authority::{CaKind, CertificateAuthority};
 use crate::leaf::{CertificateLifetime, LeafCertificateSpec, TlsUsage};
@@ -50,9 +49,6 @@ impl CertificateAuthority {
                 "the certificate's key usage does not allow signing certificates",
             ));
         }
-        if let Some(problem) = unsupported_name(certificate.subject()) {
-            return Err(PkiError::UnsupportedCa { kind, problem });
-        }
         let pair = key::from_pem(key_pem)?;
         if certificate.public_key().subject_public_key.data.as_ref() != pair.public_key_raw() {
             return Err(PkiError::KeyMismatch { kind });
@@ -69,8 +65,8 @@ impl CertificateAuthority {
         Ok(authority)
     }
 
-    /// Signs and verifies a throwaway certificate. This detects an unsupported subject name or
-    /// algorithm now, instead of when a node later rejects its peers.
+    /// Signs and verifies a throwaway certificate. This detects an unsupported algorithm now,
+    /// instead of when a node later rejects its peers.
     fn verify_can_sign(&self, pair: &KeyPair) -> Result<(), PkiError> {
         let request = LeafCertificateSpec {
             common_name: "trial".to_owned(),
@@ -89,33 +85,11 @@ impl CertificateAuthority {
         if inspect::is_issued_by(&leaf, &self.certificate_pem) {
             Ok(())
         } else {
-            let problem = "the CA's subject name or signature algorithm is not supported";
+            let problem = "the CA's signature algorithm is not supported";
             Err(PkiError::UnsupportedCa {
                 kind: self.kind,
                 problem,
             })
         }
     }
-}
-
-/// Returns why rcgen cannot reproduce this subject name, if it cannot. rcgen keeps one value per
-/// attribute type, rejects multi-valued RDNs, and panics on object identifiers that occur only in
-/// corrupt certificates.
-fn unsupported_name(name: &X509Name<'_>) -> Option<&'static str> {
-    let mut kinds = Vec::new();
-    for part in name.iter() {
-        let attributes: Vec<_> = part.iter().map(|a| a.attr_type().to_id_string()).collect();
-        let [kind] = attributes.as_slice() else {
-            return Some("the CA's subject has a multi-valued relative distinguished name (RDN)");
-        };
-        // Allow only the X.520 attributes and the e-mail address attribute.
-        if !kind.starts_with("2.5.4.") && kind != "1.2.840.113549.1.9.1" {
-            return Some("the CA's subject has an attribute of an unknown type");
-        }
-        if kinds.contains(kind) {
-            return Some("the CA's subject has several attributes of the same type");
-        }
-        kinds.extend(attributes);
-    }
-    None
 }

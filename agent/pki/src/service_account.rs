@@ -3,7 +3,9 @@
 use rcgen::{KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use rustls_pki_types::pem::PemObject;
+use x509_parser::prelude::FromDer;
 
+use crate::trust::encode_pem;
 use crate::{PkiError, Secret, inspect, key};
 
 /// The key pair that signs service account tokens: `sa.key` and `sa.pub`.
@@ -64,6 +66,21 @@ impl ServiceAccountKey {
 pub fn public_key_fingerprint(public_pem: &str) -> Option<String> {
     let der = SubjectPublicKeyInfoDer::from_pem_slice(public_pem.as_bytes()).ok()?;
     Some(inspect::sha256_hex(&der))
+}
+
+/// Returns the public key of a PEM public key, certificate or private key, as a `PUBLIC KEY` block.
+/// The API server accepts all three in `--service-account-key-file`.
+#[must_use]
+pub fn extract_public_key(block: &Secret) -> Option<String> {
+    if let Ok(der) = SubjectPublicKeyInfoDer::from_pem_slice(block.expose().as_bytes()) {
+        let (_, key) = x509_parser::x509::SubjectPublicKeyInfo::from_der(&der).ok()?;
+        return Some(encode_pem("PUBLIC KEY", key.raw));
+    }
+    if let Ok(der) = inspect::first_certificate_der(block.expose()) {
+        let certificate = inspect::parse_certificate_der(&der).ok()?;
+        return Some(encode_pem("PUBLIC KEY", certificate.public_key().raw));
+    }
+    key::from_pem(block).ok().map(|pair| public_pem(&pair))
 }
 
 fn public_pem(pair: &KeyPair) -> String {

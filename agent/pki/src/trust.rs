@@ -1,5 +1,7 @@
 //! The set of CA certificates that a verifier accepts.
 
+use data_encoding::BASE64;
+
 use crate::{inspect_certificate, is_issued_by};
 
 const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
@@ -91,4 +93,14 @@ pub fn join_pem<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
         joined.push_str(text);
     }
     joined
+}
+
+/// Encodes public data as a PEM block. The buffers are not zeroed.
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
+    // 48 bytes give the usual line of 64 characters.
+    let lines: String = der
+        .chunks(48)
+        .map(|line| BASE64.encode(line) + "\n")
+        .collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }

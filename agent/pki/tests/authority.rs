@@ -238,7 +238,6 @@ fn unusable_ca_certificate_or_key_is_rejected_with_the_reason() {
     let error_for = |name: &str| import(name).unwrap_err().to_string();
     assert!(error_for("not-an-authority").contains("do not include CA:TRUE"));
     assert!(error_for("may-not-sign").contains("does not allow signing"));
-    assert!(error_for("two-organizations").contains("several attributes of the same type"));
     assert!(error_for("p521").contains("not supported"));
     assert!(error_for("encrypted").contains("encrypted"));
 

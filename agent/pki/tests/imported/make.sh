@@ -18,9 +18,9 @@ ca ed25519 /CN=machined-ca
 cp ec-sec1.key no-intermediates.key
 openssl req -x509 -days 36500 -key no-intermediates.key -out no-intermediates.crt -subj /CN=kubernetes \
     -addext basicConstraints=critical,CA:TRUE,pathlen:0 -addext keyUsage=critical,digitalSignature,keyCertSign
-# What must be refused:
 cp ec-sec1.key two-organizations.key
 ca two-organizations "/O=one/O=two/CN=ca"
+# What must be refused:
 cp ec-sec1.key not-an-authority.key
 openssl req -x509 -days 36500 -key not-an-authority.key -out not-an-authority.crt -subj /CN=leaf \
     -addext basicConstraints=critical,CA:FALSE
@@ -46,3 +46,13 @@ ca empty-subject /
 openssl ecparam -name prime256v1 -genkey -noout -out intermediate.key
 openssl req -x509 -days 36500 -key intermediate.key -out intermediate.crt -subj /O=kubernetes \
     -CA rsa-pkcs1.crt -CAkey rsa-pkcs1.key -addext keyUsage=critical,digitalSignature,keyCertSign
+# Unusual subjects, all with the key ec-sec1.key. The third argument selects the string type.
+subject() {
+    printf '[req]\ndistinguished_name=dn\nstring_mask=%s\n[dn]\n' "$3" |
+        openssl req -config /dev/stdin -x509 -days 36500 -key ec-sec1.key -out "subject-$1.crt" -utf8 -subj "$2" \
+            -addext basicConstraints=critical,CA:TRUE
+}
+subject domain "/DC=example/DC=corp/OU=$(printf %060d 1)/OU=$(printf %060d 2)/CN=ca/emailAddress=ca@example.org" default
+subject multi-valued "/O=one+OU=two+UID=three/CN=ca" utf8only
+subject bmp "/O=Käse/CN=ca" MASK:0x800
+subject teletex "/O=Käse/CN=ca" MASK:0x4
