@@ -201,6 +201,8 @@ pub struct ServiceAccountKeyPair {
     pub key: Option<Secret>,
     /// The public half of `key`, in PEM format. To verify tokens, use [`Self::verification_keys`].
     pub public: String,
+    /// Other public keys whose tokens are accepted, each as one PEM block. A rotation keeps them.
+    pub additional_public_keys: Vec<String>,
     pub history: KeyHistory,
     /// Set by the machine's ledger during a rotation, never by a document.
     pub also_trusted: Option<SecondTrustedKey>,

@@ -237,7 +237,9 @@ impl ServiceAccountKeyPair {
     /// Returns the PEM public keys whose tokens the API server accepts.
     #[must_use]
     pub fn verification_keys(&self) -> String {
-        join_pem(old_and_new(&self.public, self.also_trusted.as_ref()))
+        let own = old_and_new(&self.public, self.also_trusted.as_ref());
+        let additional = self.additional_public_keys.iter().map(String::as_str);
+        join_pem(own.into_iter().chain(additional))
     }
 }
 
@@ -248,6 +250,14 @@ impl ClusterSecrets {
     pub fn signing_ca_with_chain(&self, kind: CaKind) -> Option<CertificateAuthority> {
         let chain = &self.ca(kind)?.history.cross_certificates;
         Some(self.signing_ca(kind)?.with_cross_certificates(chain))
+    }
+
+    /// Whether the etcd CA and the Kubernetes CA have the same key, as in some imported clusters.
+    #[must_use]
+    pub fn etcd_shares_kubernetes_ca(&self) -> bool {
+        let fingerprint = |kind| certificate_fingerprint(&self.ca(kind)?.issuing_certificate);
+        let etcd = fingerprint(CaKind::Etcd);
+        etcd.is_some() && etcd == fingerprint(CaKind::Kubernetes)
     }
 
     /// Returns the key that signs, or `None` if these secrets do not include this kind of key.
@@ -302,6 +312,7 @@ impl ClusterSecrets {
                     *pair = ServiceAccountKeyPair {
                         key: pair.key.as_ref().and(private),
                         public,
+                        additional_public_keys: std::mem::take(&mut pair.additional_public_keys),
                         history,
                         also_trusted,
                     };

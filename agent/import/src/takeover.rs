@@ -1,17 +1,24 @@
 //! Imports a running cluster, so that new machines can join it and replace its machines.
 //!
-//! An import has two steps. The first builds the cluster secrets, with which the caller reads a
-//! [`LiveCluster`]. The second converts the settings into the config of a placeholder control
-//! plane, which [`takeover_cluster_file`] turns into a cluster file.
+//! An import first builds secrets with which the caller reads a [`LiveCluster`]. With kubeadm, it
+//! then builds the final secrets, because the Nodes determine which etcd keys are needed. Last, it
+//! converts the settings into the config of a placeholder control plane, which
+//! [`takeover_cluster_file`] turns into a cluster file.
 
+mod etcd;
+mod etcd_checks;
+mod etcd_placement;
+mod etcd_settings;
 mod flag_files;
 mod flags;
 mod keys;
 mod kubeadm;
 mod manifest;
 mod security;
+mod systemd;
 #[cfg(test)]
 mod tests;
+mod trust_store;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,7 +34,8 @@ use crate::input::{ValueOrigin, is_empty_node};
 use crate::state::ImportState;
 use crate::{ImportedConfig, InputFile};
 
-pub use keys::import_kubeadm_secrets;
+pub use etcd_placement::etcd_ca_directory;
+pub use keys::{import_kubeadm_client_secrets, import_kubeadm_secrets};
 pub use kubeadm::import_kubeadm_takeover;
 pub(crate) use security::explain_required_setting;
 
@@ -45,6 +53,10 @@ pub struct KubeadmCopy<'a> {
     pub manifests: &'a [InputFile],
     /// Returns a file by its path on the old machine, or the reason why it cannot be read.
     pub read: &'a (dyn Fn(&str) -> Result<Secret, String> + Sync),
+    /// Whether `read` includes a copy of the [`etcd_ca_directory`], from `--etcd-dir`.
+    pub has_etcd_dir: bool,
+    /// The systemd unit, environment file or config file of an etcd service.
+    pub etcd_config: Option<&'a InputFile>,
 }
 
 /// The facts that an import reads from the running cluster.
@@ -76,11 +88,18 @@ impl LiveCluster {
 
     /// Whether `text` is the name or an address of a Node.
     pub(crate) fn identifies_node(&self, text: &str) -> bool {
-        self.nodes.iter().any(|node| {
-            node["metadata"]["name"] == text
-                || entries(&node["status"]["addresses"]).any(|entry| entry["address"] == text)
-        })
+        self.nodes
+            .iter()
+            .any(|node| has_name_or_address(node, text))
     }
+}
+
+fn has_name_or_address(node: &Value, text: &str) -> bool {
+    let addresses = entries(&node["status"]["addresses"]).map(|entry| &entry["address"]);
+    let mut own = addresses
+        .chain([&node["metadata"]["name"]])
+        .filter_map(Value::as_str);
+    own.any(|own| own.eq_ignore_ascii_case(text))
 }
 
 fn entries(list: &Value) -> impl Iterator<Item = &Value> {

@@ -7,8 +7,9 @@ use std::fmt;
 use std::time::SystemTime;
 
 use machine_pki::{
-    CaKind, CertificateAuthority, Secret, ServiceAccountKey, inspect_certificate, is_issued_by,
-    is_within_validity_period, key_matches_certificate, split_certificates,
+    CaKind, CertificateAuthority, Secret, ServiceAccountKey, extract_public_key,
+    inspect_certificate, is_issued_by, is_within_validity_period, key_matches_certificate,
+    split_certificates,
 };
 
 use super::secrets::{generate_secrets, render_secrets_yaml};
@@ -35,7 +36,8 @@ pub struct ImportedKeys {
     pub etcd_ca: Option<ImportedCa>,
     pub external_etcd: Option<ExternalEtcdCredentials>,
     pub service_account_key: Secret,
-    /// The PEM blocks with which the old API servers verify service account tokens.
+    /// The PEM blocks with which the old API servers verify service account tokens. They
+    /// must include the signing key.
     pub service_account_public: Option<String>,
     /// The text of the old API servers' `EncryptionConfiguration`.
     pub encryption_config: Option<Secret>,
@@ -218,28 +220,36 @@ fn import_service_account(keys: &ImportedKeys) -> Result<ServiceAccountKeyPair, 
     let input = ImportedInput::ServiceAccountKey;
     let pair = ServiceAccountKey::from_pem(&normalize_key(&keys.service_account_key))
         .map_err(|error| input.error(error, COPY_HINT))?;
-    let trusted = keys.service_account_public.as_deref().unwrap_or_default();
-    for block in trusted
+    let text = keys.service_account_public.as_deref().unwrap_or_default();
+    let mut trusted = Vec::new();
+    for block in text
         .split("-----BEGIN ")
         .skip(1)
         .filter(|block| !block.starts_with("EC PARAMETERS"))
     {
-        // The API server takes public keys from certificates and private keys too.
         let block = Secret::new(format!("-----BEGIN {block}"));
-        let is_same_key = pair.matches_public_key(block.expose())
-            || key_matches_certificate(block.expose(), &pair.key)
-            || ServiceAccountKey::from_pem(&block)
-                .is_ok_and(|other| other.public_pem == pair.public_pem);
-        if !is_same_key {
-            let problem = "the old API servers trust a public key that does not match the signing \
-                           key, and the new API servers would reject its tokens";
-            let hint = "finish any rotation of the service account key in the old cluster, then copy both keys again from one control plane";
-            return Err(input.error(problem, hint));
+        let public = extract_public_key(&block).ok_or_else(|| {
+            input.error(
+                "a PEM block among the trusted keys is damaged or has an unsupported format",
+                "replace the block in your copy with the output of openssl pkey -pubout",
+            )
+        })?;
+        if !trusted.contains(&public) {
+            trusted.push(public);
         }
+    }
+    let (own, additional_public_keys): (Vec<_>, Vec<_>) = trusted
+        .into_iter()
+        .partition(|public| pair.matches_public_key(public));
+    if own.is_empty() && !additional_public_keys.is_empty() {
+        let problem = "the signing key matches none of the public keys that the old API servers \
+                       trust, so they would reject the new API servers' tokens";
+        return Err(input.error(problem, COPY_HINT));
     }
     Ok(ServiceAccountKeyPair {
         key: Some(pair.key),
         public: pair.public_pem,
+        additional_public_keys,
         history: KeyHistory::default(),
         also_trusted: None,
     })

@@ -65,6 +65,7 @@ pub(super) fn generate_secrets(
         service_account: Some(ServiceAccountKeyPair {
             key: Some(signing.key.clone()),
             public: signing.public_pem.clone(),
+            additional_public_keys: Vec::new(),
             history: KeyHistory::default(),
             also_trusted: None,
         }),
@@ -350,6 +351,10 @@ pub(super) fn write_cas(out: &mut YamlWriter, secrets: &ClusterSecrets) {
             out.write_string_field(2, "crossCertificates", &ca.history.cross_certificates);
         }
         out.write_string_list(2, "retired", &ca.history.retired);
+        if kind == SigningKeyKind::EtcdCa && secrets.etcd_shares_kubernetes_ca() {
+            let other = SigningKeyKind::KubernetesCa.field_name();
+            out.write_string_field(2, "sharesKeyWith", other);
+        }
     }
 }
 
@@ -360,6 +365,10 @@ pub(super) fn write_service_account_and_identity(out: &mut YamlWriter, secrets: 
             out.write_string_field(2, "key", key.expose());
         }
         out.write_string_field(2, "public", &pair.public);
+        if !pair.additional_public_keys.is_empty() {
+            let keys = pair.additional_public_keys.concat();
+            out.write_string_field(2, "additionalPublicKeys", &keys);
+        }
         out.write_string_list(2, "retired", &pair.history.retired);
     }
     if let Some(identity) = &secrets.machine_identity {

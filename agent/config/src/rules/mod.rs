@@ -42,7 +42,7 @@ pub use components::arg_files::{is_os_provided_or_generated_path, refers_to_miss
 pub use components::arg_values::normalized_list_value;
 pub use components::args::is_managed_flag;
 pub use components::component_files::config_file_field;
-pub use components::known::ETCD_FLAG_TO_FEATURE_GATE;
+pub use components::known::{ETCD_FLAG_TO_FEATURE_GATE, is_etcd_flag};
 pub(crate) use components::kubelet_fields::is_kubelet_field;
 pub use components::kubelet_fields::unknown_kubelet_field_error;
 pub(crate) use components::kubelet_flags::fields_set_by_flags;

@@ -9,6 +9,7 @@ mod encryption;
 mod etcd;
 mod history;
 mod identity;
+mod token_keys;
 
 pub use clients::is_pem_certificate_and_key;
 
@@ -61,7 +62,7 @@ pub(crate) fn validate(
             key: section.key,
         }
     });
-    let mut seen = HashMap::new();
+    let mut seen = HashMap::<String, &str>::new();
     let mut ca = |section: Option<CaSection>, kind: CaKind, report: &mut ProblemReport<'_>| {
         let at = root.key(ca_field_name(kind));
         // `etcd::require_etcd_ca_or_client_cert` checks whether the etcd CA may be missing.
@@ -79,10 +80,20 @@ pub(crate) fn validate(
             &at,
             report,
         );
+        let shares_key_with = section.shares_key_with.as_deref();
+        let may_share = (kind == CaKind::Etcd).then_some(ca_field_name(CaKind::Kubernetes));
+        if shares_key_with.is_some() && shares_key_with != may_share {
+            let error = ValueError::new("only etcdCA may share a key, and only with kubernetesCA");
+            report.reject_value(
+                &at.key("sharesKeyWith"),
+                error.with_hint("remove this field"),
+            );
+        }
         if let Some(facts) = facts {
             // If two CAs shared a key, the clients of one could authenticate to the other's
             // servers.
             match seen.get(&facts.spki_sha256) {
+                Some(other) if shares_key_with == Some(*other) => {}
                 Some(other) => {
                     let error = ValueError::new(format!(
                         "this CA has the same key as {other}, but CAs must not share a key"
@@ -366,6 +377,14 @@ fn validate_service_account(
     Some(ServiceAccountKeyPair {
         history: history::validate(None, &section.retired, own.as_deref(), &at, report),
         also_trusted: None,
+        additional_public_keys: token_keys::validate_additional_public_keys(
+            section
+                .additional_public_keys
+                .as_deref()
+                .unwrap_or_default(),
+            &at.key("additionalPublicKeys"),
+            report,
+        ),
         key: section.key,
         public: section.public,
     })

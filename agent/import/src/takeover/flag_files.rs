@@ -9,8 +9,8 @@ use machine_config::syntax::{
 };
 use machine_config::{COMPONENT_FILES_DIR, ValueError};
 
-use super::KubeadmCopy;
 use super::manifest::StaticPod;
+use super::{KubeadmCopy, trust_store};
 use crate::args::InputArg;
 use crate::files::is_output_path_arg;
 use crate::state::ImportState;
@@ -134,6 +134,9 @@ impl FileEmbedder<'_> {
             format!("{uses}-{name}")
         };
         let mut roots = parse_expanding_aliases(text.expose(), &mut Vec::new());
+        for root in &roots {
+            trust_store::note_servers_in_file(root, &host_path, &self.flag.item.origin, self.state);
+        }
         if let [root] = roots.as_mut_slice()
             && self.embed_references(root, "", folder)?
         {

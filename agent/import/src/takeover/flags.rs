@@ -4,15 +4,16 @@ use std::path::Path;
 
 use machine_config::ComponentKind::{self, ApiServer, ControllerManager, Etcd, Scheduler};
 use machine_config::checks::{RESERVED_POD_VOLUME_NAMES, is_managed_flag};
-use machine_config::syntax::{YamlNode, YamlValue, parse_expanding_aliases};
+use machine_config::syntax::{DocumentPath, YamlNode, YamlValue, parse_expanding_aliases};
 use serde_json::json;
 
+use super::etcd_settings::{ETCD_VARIABLE_PREFIX, EtcdSettings};
 use super::manifest::StaticPod;
 use super::{KubeadmCopy, LiveCluster, flag_files, list_at, text_at};
 use crate::args::{self, InputArg};
 use crate::draft::field_path;
 use crate::files::is_output_path_arg;
-use crate::input::InputValue;
+use crate::input::{InputValue, ValueOrigin};
 use crate::state::ImportState;
 use crate::subnets;
 
@@ -64,7 +65,7 @@ const HOST_CA_DIRS: [&str; 4] = [
     "/usr/share/ca-certificates",
 ];
 
-/// Imports one component into the field `section` of `cluster`.
+/// Imports a Kubernetes component into the field `section` of `cluster`.
 pub(super) fn import_component(
     (component, section): (ComponentKind, &str),
     pod: &StaticPod,
@@ -74,22 +75,7 @@ pub(super) fn import_component(
 ) {
     let to = field_path(&["cluster", section]);
     let all = pod.flags();
-    let domain = state
-        .draft
-        .string_at(&["cluster", "networking", "dnsDomain"]);
-    let issuer = format!(
-        "https://kubernetes.default.svc.{}",
-        domain.unwrap_or("cluster.local")
-    );
-    let mut flags = pod.flags();
-    flags.retain(|flag| {
-        let (name, value) = (flag.name.as_str(), flag.value.as_str());
-        let is_default = DEFAULTS.contains(&(component, name, value))
-            || (name == "service-account-issuer" && value == issuer);
-        // An extra argument replaces the default, so a repeated flag needs all of its values.
-        let is_repeated = all.iter().filter(|other| other.name == name).count() > 1;
-        (is_repeated || !is_default) && is_portable(component, flag, live, state)
-    });
+    let mut flags = portable_flags(component, pod.flags(), live, state);
     // An embedded copy of the cluster's CA would be outdated after a CA rotation.
     let cluster_ca = pod.flag("client-ca-file");
     for flag in &mut flags {
@@ -98,36 +84,99 @@ pub(super) fn import_component(
             flag.value = "/etc/kubernetes/pki/ca.crt".to_owned();
         }
     }
-    // etcd's settings have no field for files.
-    if component != Etcd {
-        flag_files::provide_files(&mut flags, pod, copy, &to, state);
-    }
+    flag_files::provide_files(&mut flags, pod, copy, &to, state);
     let volumes = extra_volumes(pod, &all);
     args::import_args_and_volumes(flags, Some(volumes), component, &[], &to, state);
+    report_missing_defaults(component, &all, &pod.origin(), &to, state);
+    report_pod_settings(component, pod, state);
+}
+
+/// Imports etcd's settings into `cluster.etcd`, which has no field for files.
+pub(super) fn import_etcd_flags(
+    EtcdSettings { mut flags, origin }: EtcdSettings,
+    pod: Option<&StaticPod>,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) {
+    let to = field_path(&["cluster", "etcd"]);
+    report_missing_defaults(Etcd, &flags, &origin, &to, state);
+    let volumes = pod.map(|pod| extra_volumes(pod, &flags));
+    // These flags apply only to the first start of the old members, and may contain a password.
+    flags.retain(|flag| !flag.name.starts_with("discovery"));
+    let flags = portable_flags(Etcd, flags, live, state);
+    args::import_args_and_volumes(flags, volumes, Etcd, &[], &to, state);
+    if let Some(pod) = pod {
+        report_pod_settings(Etcd, pod, state);
+    }
+}
+
+/// Removes the default flags, and the flags that apply only to the old machine.
+fn portable_flags(
+    component: ComponentKind,
+    mut flags: Vec<InputArg>,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) -> Vec<InputArg> {
+    let domain = state
+        .draft
+        .string_at(&["cluster", "networking", "dnsDomain"]);
+    let issuer = format!(
+        "https://kubernetes.default.svc.{}",
+        domain.unwrap_or("cluster.local")
+    );
+    let names: Vec<_> = flags.iter().map(|flag| flag.name.clone()).collect();
+    flags.retain(|flag| {
+        let (name, value) = (flag.name.as_str(), flag.value.as_str());
+        let is_default = DEFAULTS.contains(&(component, name, value))
+            || (name == "service-account-issuer" && value == issuer);
+        // An extra argument replaces the default, so a repeated flag needs all of its values.
+        let is_repeated = names.iter().filter(|other| *other == name).count() > 1;
+        (is_repeated || !is_default) && is_portable(component, flag, live, state)
+    });
+    flags
+}
+
+/// Reports the flags that only new machines set.
+fn report_missing_defaults(
+    component: ComponentKind,
+    flags: &[InputArg],
+    origin: &ValueOrigin,
+    to: &DocumentPath,
+    state: &mut ImportState,
+) {
+    let is_set = |name: &str| flags.iter().any(|flag| flag.name == name);
     for (_, name, value) in DEFAULTS.iter().filter(|(of, ..)| *of == component) {
-        let is_replaced =
-            *name == "authorization-mode" && pod.flag("authorization-config").is_some();
-        if is_replaced || all.iter().any(|flag| flag.name == *name) {
+        let is_replaced = *name == "authorization-mode" && is_set("authorization-config");
+        if is_replaced || is_set(name) {
             continue;
         }
         if *name == "allocate-node-cidrs" {
             state.draft.append(
                 to.key("extraArgs"),
                 json!({ "name": name, "value": "false" }),
-                pod.origin(),
+                origin.clone(),
             );
         } else {
-            let message =
-                format!("the manifest has no --{name}, but new machines set this flag to {value}");
+            let message = format!(
+                "the old {component} has no --{name}, but new machines set this flag to {value}"
+            );
             state.record_note(
-                &pod.origin(),
+                origin,
                 &message,
                 format!("to use another value, set {to}.extraArgs"),
             );
         }
     }
+}
+
+/// Lists the fields of the pod that new machines do not support.
+fn report_pod_settings(component: ComponentKind, pod: &StaticPod, state: &mut ImportState) {
     for variable in list_at(&pod.container, &["env"]) {
         let name = text_at(variable, &["name"]).unwrap_or_default();
+        let is_etcd_setting = component == Etcd && name.starts_with(ETCD_VARIABLE_PREFIX);
+        if is_etcd_setting && variable.get("valueFrom").is_none() {
+            continue;
+        }
         state.record_skipped(
             &pod.origin_of("env", variable),
             &format!("{name}: environment variables for individual components are not supported"),

@@ -5,10 +5,11 @@ use std::time::SystemTime;
 
 use machine_config::generate::{ImportedCa, ImportedKeys, generate_secrets_from_imported};
 use machine_config::{ExternalEtcdCredentials, ValueError};
-use machine_pki::{Secret, TrustBundle, join_pem};
+use machine_pki::{CaKind, CertificateAuthority, Secret, TrustBundle, join_pem};
 
-use super::KubeadmCopy;
+use super::etcd_placement::{EtcdPlacement, locate_etcd};
 use super::manifest::{ControlPlanePods, StaticPod};
+use super::{KubeadmCopy, LiveCluster};
 use crate::ImportError;
 use crate::input::ValueOrigin;
 use crate::state::ImportState;
@@ -20,6 +21,27 @@ use crate::state::ImportState;
 /// Fails if a key is missing or unusable, or if the files come from different clusters.
 pub fn import_kubeadm_secrets(
     copy: &KubeadmCopy<'_>,
+    live: &LiveCluster,
+    now: SystemTime,
+) -> Result<Secret, ImportError> {
+    import_secrets(copy, Some(live), now)
+}
+
+/// Returns temporary secrets with which to read the [`LiveCluster`]. Their etcd CA is a placeholder.
+///
+/// # Errors
+///
+/// Fails like [`import_kubeadm_secrets`], but does not read etcd's keys.
+pub fn import_kubeadm_client_secrets(
+    copy: &KubeadmCopy<'_>,
+    now: SystemTime,
+) -> Result<Secret, ImportError> {
+    import_secrets(copy, None, now)
+}
+
+fn import_secrets(
+    copy: &KubeadmCopy<'_>,
+    live: Option<&LiveCluster>,
     now: SystemTime,
 ) -> Result<Secret, ImportError> {
     let mut state = ImportState::default();
@@ -31,7 +53,7 @@ pub fn import_kubeadm_secrets(
         api_server: &pods.api_server,
         state,
     };
-    let keys = reader.read_all(&pods);
+    let keys = reader.read_all(&pods, live, now);
     let mut state = reader.state;
     let Some(keys) = keys.filter(|_| state.problems.is_empty()) else {
         return Err(state.into_error());
@@ -51,7 +73,12 @@ struct KeyReader<'a> {
 }
 
 impl KeyReader<'_> {
-    fn read_all(&mut self, pods: &ControlPlanePods) -> Option<ImportedKeys> {
+    fn read_all(
+        &mut self,
+        pods: &ControlPlanePods,
+        live: Option<&LiveCluster>,
+        now: SystemTime,
+    ) -> Option<ImportedKeys> {
         let signing_key = pods
             .controller_manager
             .flag_file("cluster-signing-key-file");
@@ -61,10 +88,16 @@ impl KeyReader<'_> {
             "proxy-client-cert-file",
             None,
         );
-        let (etcd_ca, external_etcd) = if pods.etcd.is_some() {
-            (self.ca("etcd-cafile", "etcd-certfile", None), None)
-        } else {
-            (None, self.external_etcd())
+        let (etcd_ca, external_etcd) = match live {
+            None => (placeholder_etcd_ca(now), None),
+            Some(live) => match locate_etcd(pods, self.copy, live, &mut self.state)? {
+                EtcdPlacement::StaticPod => (self.ca("etcd-cafile", "etcd-certfile", None), None),
+                EtcdPlacement::HostService { ca_key_path } => {
+                    let key_path = Some(ca_key_path);
+                    (self.ca("etcd-cafile", "etcd-certfile", key_path), None)
+                }
+                EtcdPlacement::External => (None, self.external_etcd()),
+            },
         };
         let service_account_key = self.read_flag("service-account-signing-key-file");
         let mut public_keys = Vec::new();
@@ -140,10 +173,33 @@ impl KeyReader<'_> {
         let result = (self.copy.read)(path);
         if let Err(why) = &result {
             let error = ValueError::new(format!("the new control planes need {path}: {why}"));
-            let hint = format!("add the file to your copy, or pass --file {path}=FILE");
+            let hint = self.missing_file_hint(path);
             self.state
                 .record_error(&ValueOrigin::Implicit(""), error.with_hint(hint));
         }
         result.ok()
     }
+
+    fn missing_file_hint(&self, path: &str) -> String {
+        let etcd_ca = self.api_server.flag_file("etcd-cafile").unwrap_or_default();
+        let etcd_dir = Path::new(&etcd_ca).parent();
+        let etcd_dir = etcd_dir.filter(|dir| Path::new(path).starts_with(dir));
+        let alternative = match etcd_dir {
+            _ if Path::new(path).starts_with("/etc/kubernetes") => {
+                "add the file to your copy, or ".to_owned()
+            }
+            Some(_) if self.copy.has_etcd_dir => "add the file to --etcd-dir, or ".to_owned(),
+            Some(dir) => format!("pass a copy of {} to --etcd-dir, or ", dir.display()),
+            None => String::new(),
+        };
+        format!("{alternative}pass --file {path}=FILE")
+    }
+}
+
+fn placeholder_etcd_ca(now: SystemTime) -> Option<ImportedCa> {
+    let ca = CertificateAuthority::generate(CaKind::Etcd, now).ok()?;
+    Some(ImportedCa {
+        certificate: ca.certificate_pem().to_owned(),
+        key: Some(ca.key_pem().clone()),
+    })
 }

@@ -8,7 +8,7 @@ use machine_config::syntax::YamlValue;
 use machine_config::{ComponentKind, Endpoint, ValueError};
 
 use super::manifest::{ControlPlanePods, StaticPod};
-use super::{KubeadmCopy, LiveCluster, flags, import_live_cluster, text_at};
+use super::{KubeadmCopy, LiveCluster, etcd, flags, import_live_cluster, text_at, trust_store};
 use crate::documents::{self, KubeadmDocuments};
 use crate::draft::field_path;
 use crate::input::{InputValue, ValueOrigin};
@@ -299,44 +299,37 @@ fn import_components(
     ] {
         flags::import_component((kind, section), pod, copy, live, state);
     }
-    let mut certificates = vec![(api_server, "tls-cert-file", "apiServer", "certSANs")];
-    if let Some(etcd) = &pods.etcd {
-        flags::import_component((ComponentKind::Etcd, "etcd"), etcd, copy, live, state);
-        certificates.push((etcd, "cert-file", "etcd", "serverCertSANs"));
-        certificates.push((etcd, "peer-cert-file", "etcd", "peerCertSANs"));
-    } else {
-        let to = field_path(&["cluster", "etcd", "external", "endpoints"]);
-        for url in api_server
-            .flag("etcd-servers")
-            .unwrap_or_default()
-            .split(',')
-        {
-            state.draft.append(
-                to.clone(),
-                url.into(),
-                api_server.origin_of("etcd-servers", &api_server.container),
-            );
-        }
-    }
-    for (pod, flag, section, list) in certificates {
-        let to = field_path(&["cluster", section, list]);
-        let pem = pod.flag_file(flag).and_then(|path| (copy.read)(&path).ok());
-        let Some(facts) = pem.and_then(|pem| machine_pki::inspect_certificate(pem.expose()).ok())
-        else {
-            let why = format!(
-                "the certificate of --{flag} cannot be read, so its names are not imported"
-            );
-            state.record_skipped(&pod.origin(), &why, format!("add any extra names to {to}"));
-            continue;
-        };
-        let automatic = automatic_names(section, state);
-        let ips = facts.ips.iter().map(ToString::to_string);
-        for name in facts.dns.iter().cloned().chain(ips) {
-            if !automatic.contains(&name) && !live.identifies_node(&name) {
-                state
-                    .draft
-                    .append_if_valid(to.clone(), name.into(), pod.origin());
-            }
+    trust_store::note_oidc_flags(api_server, state);
+    let certificate = ("tls-cert-file", api_server.flag_file("tls-cert-file"));
+    let (origin, to) = (api_server.origin(), ("apiServer", "certSANs"));
+    import_certificate_names(certificate, &origin, to, copy, live, state);
+    etcd::import_etcd(pods, copy, live, state);
+}
+
+/// Adds the extra names of the certificate at `path`, which `flag` names, to `cluster.section.list`.
+pub(super) fn import_certificate_names(
+    (flag, path): (&str, Option<String>),
+    origin: &ValueOrigin,
+    (section, list): (&str, &str),
+    copy: &KubeadmCopy<'_>,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) {
+    let to = field_path(&["cluster", section, list]);
+    let pem = path.and_then(|path| (copy.read)(&path).ok());
+    let Some(facts) = pem.and_then(|pem| machine_pki::inspect_certificate(pem.expose()).ok())
+    else {
+        let why =
+            format!("the certificate of --{flag} cannot be read, so its names are not imported");
+        return state.record_skipped(origin, &why, format!("add any extra names to {to}"));
+    };
+    let automatic = automatic_names(section, state);
+    let ips = facts.ips.iter().map(ToString::to_string);
+    for name in facts.dns.iter().cloned().chain(ips) {
+        if !automatic.contains(&name) && !live.identifies_node(&name) {
+            state
+                .draft
+                .append_if_valid(to.clone(), name.into(), origin.clone());
         }
     }
 }

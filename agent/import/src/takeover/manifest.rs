@@ -16,7 +16,7 @@ pub(super) struct ControlPlanePods {
     pub(super) api_server: StaticPod,
     pub(super) controller_manager: StaticPod,
     pub(super) scheduler: StaticPod,
-    /// `None` if etcd is external.
+    /// `None` if etcd is external or runs as a service.
     pub(super) etcd: Option<StaticPod>,
     pub(super) others: Vec<StaticPod>,
 }
@@ -56,21 +56,8 @@ impl ControlPlanePods {
             }
             index.map(|index| pods.remove(index))
         });
-        let api_server = api_server?;
-        let servers = api_server.flag("etcd-servers").unwrap_or_default();
-        if etcd.is_none()
-            && ["//127.", "//[::1]", "//localhost:"]
-                .iter()
-                .any(|host| servers.contains(host))
-        {
-            let error = ValueError::new(
-                "the API server uses an etcd on its own machine, but there is no manifest for etcd",
-            );
-            let hint = "copy etcd.yaml too; if etcd is not a static pod, set --etcd-servers to addresses that new machines can reach";
-            state.record_error(&api_server.origin(), error.with_hint(hint));
-        }
         state.problems.is_empty().then_some(Self {
-            api_server,
+            api_server: api_server?,
             controller_manager: controller_manager?,
             scheduler: scheduler?,
             etcd,
@@ -116,34 +103,22 @@ impl StaticPod {
         documents::file_origin(&self.file, "", DocumentPath::root().key(label), node.place)
     }
 
-    /// Returns the flags in `command` and `args`. Accepts `--name=value`, `--name value` and `--name`.
+    /// Returns the flags in `command` and `args`.
     pub(super) fn flags(&self) -> Vec<InputArg> {
         let nodes = list_at(&self.container, &["command"])
             .iter()
             .chain(list_at(&self.container, &["args"]));
-        let mut words = nodes
-            .filter_map(|node| Some((node.text()?, node)))
-            .peekable();
-        let mut flags = Vec::new();
-        while let Some((word, node)) = words.next() {
-            if !word.starts_with('-') {
-                continue;
-            }
-            let word = word.trim_start_matches('-');
-            let (name, value) = word.split_once('=').unwrap_or_else(|| {
-                let next = words.next_if(|(next, _)| *next == "-" || !next.starts_with('-'));
-                (word, next.map_or("true", |(value, _)| value))
-            });
-            flags.push(InputArg {
+        parse_flags(nodes.filter_map(|node| Some((node.text()?, node))))
+            .into_iter()
+            .map(|(name, value, node)| InputArg {
                 name: name.replace('_', "-"),
                 value: value.to_owned(),
                 item: InputValue {
                     origin: self.origin_of(name, node),
                     node: node.clone(),
                 },
-            });
-        }
-        flags
+            })
+            .collect()
     }
 
     /// Returns the last value of a flag, unless that value is empty.
@@ -198,4 +173,25 @@ impl StaticPod {
     pub(super) fn flag_file(&self, name: &str) -> Option<String> {
         Some(self.host_path(&self.flag(name)?))
     }
+}
+
+/// Returns the name, the value and the position of each flag in a command line. Accepts
+/// `--name=value`, `--name value` and `--name`.
+pub(super) fn parse_flags<'a, P>(
+    words: impl Iterator<Item = (&'a str, P)>,
+) -> Vec<(&'a str, &'a str, P)> {
+    let mut words = words.peekable();
+    let mut flags = Vec::new();
+    while let Some((word, position)) = words.next() {
+        if !word.starts_with('-') {
+            continue;
+        }
+        let word = word.trim_start_matches('-');
+        let (name, value) = word.split_once('=').unwrap_or_else(|| {
+            let next = words.next_if(|(next, _)| *next == "-" || !next.starts_with('-'));
+            (word, next.map_or("true", |(value, _)| value))
+        });
+        flags.push((name, value, position));
+    }
+    flags
 }

@@ -1,5 +1,7 @@
 //! Imports the manifests and ConfigMaps that kubeadm has generated, with keys that each test creates.
 
+mod host_etcd;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +18,8 @@ struct OldCluster {
     files: BTreeMap<String, String>,
     live: LiveCluster,
     options: ImportOptions,
+    has_etcd_dir: bool,
+    etcd_config: Option<InputFile>,
 }
 
 fn input(name: &str, text: &str) -> InputFile {
@@ -97,6 +101,8 @@ impl OldCluster {
         Self {
             manifests: names.map(|name| input(name, &read(name))).to_vec(),
             files,
+            has_etcd_dir: false,
+            etcd_config: None,
             live: LiveCluster {
                 server: "https://192.0.2.10:6443".to_owned(),
                 version: format!("v{version}"),
@@ -135,6 +141,8 @@ impl OldCluster {
         import(&KubeadmCopy {
             manifests: &self.manifests,
             read: &read,
+            has_etcd_dir: self.has_etcd_dir,
+            etcd_config: self.etcd_config.as_ref(),
         })
     }
 
@@ -144,7 +152,7 @@ impl OldCluster {
 
     fn secrets_in_years(&self, years: u64) -> Result<Secret, ImportError> {
         let now = SystemTime::now() + Duration::from_secs(years * 365 * 86_400);
-        self.with_copy(|copy| import_kubeadm_secrets(copy, now))
+        self.with_copy(|copy| import_kubeadm_secrets(copy, &self.live, now))
     }
 }
 
@@ -298,6 +306,7 @@ fn external_etcd_kube_vip_and_missing_addons_are_detected() {
         "metadata: {name: kube-vip}\nspec:\n  containers:\n  - env: [{name: cp_enable, value: \
          'true'}, {name: vip_arp, value: 'True'}, {name: address, value: 192.0.2.10}]\n",
     );
+    old.files.remove(&format!("{PKI}/etcd/ca.key"));
     assert!(problems(old.import()).contains("no manifest for etcd"));
     old.add_api_server_flags(&["--etcd-servers=https://192.0.2.31:2379"]);
     (
@@ -545,4 +554,35 @@ fn version_that_no_release_contains_gets_a_note() {
             expected
         );
     }
+}
+
+#[test]
+fn issuer_or_webhook_without_a_ca_gets_a_note() {
+    let has_note = |flags: &[&str], file: &str| {
+        let mut old = OldCluster::new("1.36.8");
+        old.add_api_server_flags(flags);
+        old.add_file("file.yaml", file);
+        format!("{:?}", old.import().unwrap().notes).contains("machine.trustedCAs")
+    };
+    let oidc = [
+        "--oidc-issuer-url=https://id.example",
+        "--oidc-client-id=k",
+        "--oidc-ca-file=/etc/kubernetes/pki/ca.crt",
+    ];
+    assert!(has_note(&oidc[..2], "") && !has_note(&oidc, ""));
+
+    let webhook = ["--authentication-token-webhook-config-file=/etc/kubernetes/file.yaml"];
+    let kubeconfig = |more: &str| {
+        format!("clusters: [{{name: a, cluster: {{server: 'https://id.example'{more}}}}}]\n")
+    };
+    assert!(has_note(&webhook, &kubeconfig("")));
+    let with_ca = kubeconfig(", certificate-authority-data: YQ==");
+    assert!(!has_note(&webhook, &with_ca));
+
+    assert!(has_note(
+        &["--authentication-config=/etc/kubernetes/file.yaml"],
+        "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\njwt:\n\
+         - issuer: {url: 'https://id.example', audiences: [k]}\n  \
+         claimMappings: {username: {claim: sub, prefix: ''}}\n"
+    ));
 }

@@ -7,7 +7,7 @@ use data_encoding::BASE64;
 use machine_config::ValueError;
 use machine_config::generate::{ImportedCa, ImportedKeys, generate_secrets_from_imported};
 use machine_config::syntax::{YamlNode, YamlWriter, parse_yaml11_scalar};
-use machine_pki::{Secret, join_pem};
+use machine_pki::{Secret, extract_public_key, join_pem};
 use serde_json::{Value, json};
 
 use super::documents::TalosDocuments;
@@ -182,18 +182,25 @@ impl IdentityDocuments {
             .with_hint("connect the machines directly and turn KubeSpan off before the takeover"));
         }
         let [kubernetes, front_proxy, etcd] = CAS.map(|(kind, older)| self.ca(kind, older));
+        let (kubernetes_ca, front_proxy_ca, etcd_ca) = (kubernetes?, front_proxy?, etcd?);
+        let service_account_key = self.pem(
+            SERVICE_ACCOUNT,
+            &["issuer", "privateKey"],
+            &["cluster", "serviceAccount", "key"],
+        )?;
+        // Talos always trusts its signing key, in addition to the accepted keys.
+        let own = extract_public_key(&service_account_key);
+        let trusted = own
+            .as_deref()
+            .into_iter()
+            .chain(self.accepted("publicKeys"));
         Ok(ImportedKeys {
-            kubernetes_ca: kubernetes?,
-            front_proxy_ca: front_proxy?,
-            etcd_ca: Some(etcd?),
+            kubernetes_ca,
+            front_proxy_ca,
+            etcd_ca: Some(etcd_ca),
             external_etcd: None,
-            service_account_key: self.pem(
-                SERVICE_ACCOUNT,
-                &["issuer", "privateKey"],
-                &["cluster", "serviceAccount", "key"],
-            )?,
-            service_account_public: Some(join_pem(self.accepted("publicKeys")))
-                .filter(|pem| !pem.is_empty()),
+            service_account_key,
+            service_account_public: Some(join_pem(trusted)),
             encryption_config: Some(self.encryption_config()),
         })
     }

@@ -108,6 +108,8 @@ impl From<ImportTalosArgs> for ImportKubeadmArgs {
             brought: Vec::new(),
             pki: None,
             manifests: None,
+            etcd_dir: None,
+            etcd_config: None,
             live: args.live,
             place: args.place,
         }
@@ -166,6 +168,14 @@ pub struct ImportKubeadmArgs {
     /// parent of this directory.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub manifests: Option<PathBuf>,
+    /// With --takeover, if etcd runs as a service: your copy of the directory of the API server's --etcd-cafile, such as
+    /// /etc/ssl/etcd/ssl. To move etcd to the new control planes, it must contain the CA's key as ca-key.pem or ca.key.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub etcd_dir: Option<PathBuf>,
+    /// With --takeover, if etcd runs as a service on the control planes: your copy of /etc/etcd.env, of etcd's systemd unit, or of its
+    /// YAML config file.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub etcd_config: Option<PathBuf>,
     /// The output directory and the cluster secrets.
     #[command(flatten)]
     pub place: ImportOutputAndSecretsArgs,

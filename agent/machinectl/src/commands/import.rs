@@ -65,6 +65,8 @@ fn import_machine(args: &ImportKubeadmArgs, tool: &SourceTool) -> Result<(), Fai
     let takeover_options = [
         ("--pki", args.pki.is_some()),
         ("--manifests", args.manifests.is_some()),
+        ("--etcd-dir", args.etcd_dir.is_some()),
+        ("--etcd-config", args.etcd_config.is_some()),
         ("--kubeconfig", args.live.kubeconfig.is_some()),
         ("--etcd-version", args.live.etcd_version.is_some()),
     ];

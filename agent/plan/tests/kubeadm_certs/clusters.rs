@@ -130,6 +130,7 @@ impl Cluster {
             service_account: Some(ServiceAccountKeyPair {
                 key: Some(account.key),
                 public: account.public_pem,
+                additional_public_keys: Vec::new(),
                 history: Default::default(),
                 also_trusted: None,
             }),

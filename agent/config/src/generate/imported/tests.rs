@@ -3,8 +3,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use machine_pki::TrustBundle;
 
 use super::*;
-use crate::generate::generate_successor_secrets;
 use crate::generate::secrets::issue_worker_identity;
+use crate::generate::{generate_successor_secrets, replace_signing_keys_in_yaml};
 use crate::{ClusterSecrets, RotationScope};
 
 fn year(year: u64) -> SystemTime {
@@ -139,6 +139,70 @@ fn unusable_keys_are_refused_with_the_reason() {
     refused(
         |keys| keys.service_account_key = fixture("ec-sec1.key").into(),
         2030,
-        "does not match the signing key",
+        "the signing key matches none",
     );
+}
+
+/// Returns the secrets file as `rotate finish` writes it.
+fn rotate(old: &ClusterSecrets) -> Secret {
+    let new = generate_successor_secrets(old, &RotationScope::ALL, year(2030)).unwrap();
+    replace_signing_keys_in_yaml(&render_secrets_yaml(old), &new)
+}
+
+fn parse(text: &str) -> Result<ClusterSecrets, String> {
+    crate::parse_secrets_file(text.as_bytes()).map_err(|problems| problems.to_string())
+}
+
+#[test]
+fn other_token_keys_stay_trusted_after_a_rotation() {
+    let public = |name: &str| {
+        let pair = ServiceAccountKey::from_pem(&fixture(name).into());
+        pair.unwrap().public_pem
+    };
+    let others = ["ec-sec1.key", "rsa-pkcs1.key", "p384-pkcs8.key"].map(public);
+    let files = [
+        fixture("ec-sec1.key"),
+        fixture("kubeadm-sa.pub"),
+        fixture("rsa-pkcs1.crt"),
+        others[2].replace('\n', "\r\n"),
+        fixture("ec-sec1.crt"),
+    ];
+    let old = import(&ImportedKeys {
+        service_account_public: Some(files.concat()),
+        ..keys()
+    });
+    let rotated = rotate(&old);
+    assert!(!rotated.expose().contains("sharesKeyWith"));
+    for secrets in [parse(rotated.expose()).unwrap(), old] {
+        let pair = secrets.service_account.unwrap();
+        let expected = format!("{}{}", pair.public, others.concat());
+        assert_eq!(pair.verification_keys(), expected);
+    }
+    let field = "additionalPublicKeys: |\n";
+    let with_text = rotated
+        .expose()
+        .replace(field, &format!("{field}    hunter2\n"));
+    assert!(parse(&with_text).unwrap_err().contains("only public keys"));
+}
+
+#[test]
+fn etcd_may_share_the_kubernetes_ca_until_a_rotation() {
+    let old = import(&ImportedKeys {
+        etcd_ca: Some(ca("kubeadm")),
+        ..keys()
+    });
+    assert!(old.etcd_shares_kubernetes_ca());
+    let text = render_secrets_yaml(&old);
+    for (replacement, expected) in [
+        ("", "must not share a key"),
+        ("  sharesKeyWith: machineCA\n", "only with kubernetesCA"),
+    ] {
+        let edited = text
+            .expose()
+            .replace("  sharesKeyWith: kubernetesCA\n", replacement);
+        assert!(parse(&edited).unwrap_err().contains(expected));
+    }
+    let rotated = rotate(&old);
+    assert!(!rotated.expose().contains("sharesKeyWith"));
+    assert!(!parse(rotated.expose()).unwrap().etcd_shares_kubernetes_ca());
 }

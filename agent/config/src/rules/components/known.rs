@@ -104,6 +104,15 @@ pub(super) fn check_kubernetes_component_arg(
     }
 }
 
+/// Whether the etcd in the OS image has a flag with this name.
+pub fn is_etcd_flag(name: &str) -> bool {
+    let arg = Arg {
+        name: name.to_owned(),
+        value: String::new(),
+    };
+    !matches!(check_etcd_arg(&arg), Err(ArgNameOrValueError::Name(_)))
+}
+
 /// Checks that the etcd in the OS image accepts the argument.
 pub(in crate::rules) fn check_etcd_arg(
     Arg { name, value }: &Arg,

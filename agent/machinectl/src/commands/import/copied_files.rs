@@ -1,4 +1,4 @@
-//! Reads the operator's copy of a kubeadm control plane's `/etc/kubernetes`.
+//! Reads the operator's copy of a kubeadm control plane's `/etc/kubernetes` and etcd certificates.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -12,6 +12,8 @@ use crate::files;
 pub(super) struct CopiedFiles<'a> {
     pub(super) pki: &'a Path,
     pub(super) manifests: &'a Path,
+    /// The directory of etcd's CA on the old machine, and the copy from `--etcd-dir`.
+    pub(super) etcd: Option<(PathBuf, &'a Path)>,
     /// The contents from `--file`, by path on the old machine.
     pub(super) provided: &'a BTreeMap<String, String>,
 }
@@ -59,14 +61,23 @@ impl CopiedFiles<'_> {
     }
 
     fn local_path(&self, path: &Path) -> Option<PathBuf> {
-        let below = path.strip_prefix("/etc/kubernetes").ok()?;
-        if below.components().any(|part| part == Component::ParentDir) {
+        if path.components().any(|part| part == Component::ParentDir) {
             return None;
         }
-        Some(match below.strip_prefix("pki") {
+        let in_etcd = self
+            .etcd
+            .as_ref()
+            .and_then(|(original, copy)| Some(copy.join(path.strip_prefix(original).ok()?)));
+        let Ok(below) = path.strip_prefix("/etc/kubernetes") else {
+            return in_etcd;
+        };
+        let in_kubernetes = match below.strip_prefix("pki") {
             Ok(below) => self.pki.join(below),
             Err(_) => self.manifests.join("..").join(below),
-        })
+        };
+        // If etcd's directory is below /etc/kubernetes, its copy only adds files.
+        let added = in_etcd.filter(|file| file.exists() && !in_kubernetes.exists());
+        Some(added.unwrap_or(in_kubernetes))
     }
 }
 
@@ -75,11 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_paths_below_etc_kubernetes_map_to_the_copy() {
+    fn only_paths_in_the_copied_directories_map_to_the_copy() {
         let provided = BTreeMap::new();
         let copy = CopiedFiles {
             pki: Path::new("keys"),
             manifests: Path::new("old/manifests"),
+            etcd: Some(("/etc/ssl/etcd/ssl".into(), Path::new("old/etcd"))),
             provided: &provided,
         };
         for (path, expected) in [
@@ -90,6 +102,8 @@ mod tests {
             ),
             ("/etc/kubernetes/../audit.yaml", None),
             ("/srv/audit.yaml", None),
+            ("/etc/ssl/etcd/ssl/ca-key.pem", Some("old/etcd/ca-key.pem")),
+            ("/etc/ssl/etcd/ssl/../ca.pem", None),
         ] {
             assert_eq!(
                 copy.local_path(Path::new(path)),

@@ -21,10 +21,10 @@ const CONFIG_MAPS: [(&str, &str); 3] = [
 ];
 
 /// Reads the cluster with certificates from the imported CAs, which proves that the cluster trusts them.
+/// Leaves the etcd version to [`etcd_version`].
 pub(super) async fn read(
     kubeconfig: &Path,
     secrets: &ClusterSecrets,
-    etcd_version: Option<&str>,
 ) -> Result<LiveCluster, Failure> {
     let kube = connect(kubeconfig, secrets)?;
     crate::tell!("reading the cluster at {}", kube.url());
@@ -52,21 +52,30 @@ pub(super) async fn read(
     let dns = kube
         .get("/apis/apps/v1/namespaces/kube-system/deployments/coredns")
         .await?;
-    let mut live = LiveCluster {
+    Ok(LiveCluster {
         server: kube.url().to_owned(),
         version: text(&version["gitVersion"]).to_owned(),
-        etcd_version: etcd_version.map(str::to_owned),
+        etcd_version: None,
         nodes,
         documents,
         has_kube_proxy: proxy.is_some_and(|proxy| !is_disabled(&proxy)),
         // A CoreDNS that Helm has installed stays under Helm's control.
         has_core_dns: dns
             .is_some_and(|dns| dns["metadata"]["labels"]["app.kubernetes.io/managed-by"] != "Helm"),
-    };
-    if live.etcd_version.is_none() && secrets.external_etcd.is_none() {
-        live.etcd_version = Some(query_etcd_version(&live, secrets).await?);
+    })
+}
+
+/// Returns the version that new etcd members must run, or `None` if etcd is external.
+pub(super) async fn etcd_version(
+    live: &LiveCluster,
+    secrets: &ClusterSecrets,
+    requested: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    match requested {
+        _ if secrets.external_etcd.is_some() => Ok(None),
+        Some(version) => Ok(Some(version.to_owned())),
+        None => query_etcd_version(live, secrets).await.map(Some),
     }
-    Ok(live)
 }
 
 /// Whether a DaemonSet selects no Node. Calico's eBPF mode disables kube-proxy in this way.

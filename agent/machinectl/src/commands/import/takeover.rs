@@ -32,19 +32,35 @@ pub(super) async fn import_kubeadm(args: &ImportKubeadmArgs) -> Result<(), Failu
         );
     };
     let options = import_options(args, PLACEHOLDER_ID.to_owned(), &ExistingConfigs::default())?;
-    let copied = CopiedFiles {
+    let mut copied = CopiedFiles {
         pki,
         manifests,
+        etcd: None,
         provided: &options.files,
     };
     let manifests = copied.read_manifests()?;
+    if let Some(dir) = args.etcd_dir.as_deref() {
+        if !dir.is_dir() {
+            let message = format!("--etcd-dir {} is not a directory", dir.display());
+            return Err(Failure::usage(message).with_next_step(
+                "pass your copy of the directory that contains the API server's --etcd-cafile",
+            ));
+        }
+        copied.etcd = machine_import::etcd_ca_directory(&manifests).map(|original| (original, dir));
+    }
+    let etcd_config = read_sources(args.etcd_config.as_slice())?;
     let read = |path: &str| copied.read(path);
     let copy = KubeadmCopy {
         manifests: &manifests,
         read: &read,
+        has_etcd_dir: args.etcd_dir.is_some(),
+        etcd_config: etcd_config.first(),
     };
-    let text = machine_import::import_kubeadm_secrets(&copy, SystemTime::now()).map_err(refusal)?;
-    let (secrets, live) = read_cluster(args, &text).await?;
+    let now = SystemTime::now();
+    let client = parse_secrets(machine_import::import_kubeadm_client_secrets(&copy, now))?;
+    let mut live = read_cluster(args, &client).await?;
+    let secrets = parse_secrets(machine_import::import_kubeadm_secrets(&copy, &live, now))?;
+    add_etcd_version(args, &secrets, &mut live).await?;
     let imported =
         machine_import::import_kubeadm_takeover(&copy, &live, &options).map_err(refusal)?;
     write_files(args, &imported, secrets)
@@ -56,9 +72,12 @@ pub(super) async fn import_talos(args: &ImportKubeadmArgs) -> Result<(), Failure
     );
     let options = import_options(args, PLACEHOLDER_ID.to_owned(), &ExistingConfigs::default())?;
     let sources = read_sources(&args.files)?;
-    let text =
-        machine_import::import_talos_secrets(&sources, SystemTime::now()).map_err(refusal)?;
-    let (secrets, live) = read_cluster(args, &text).await?;
+    let secrets = parse_secrets(machine_import::import_talos_secrets(
+        &sources,
+        SystemTime::now(),
+    ))?;
+    let mut live = read_cluster(args, &secrets).await?;
+    add_etcd_version(args, &secrets, &mut live).await?;
     let imported =
         machine_import::import_talos_takeover(&sources, &live, &options).map_err(refusal)?;
     write_files(args, &imported, secrets)
@@ -72,10 +91,15 @@ fn refusal(error: ImportError) -> Failure {
     ))
 }
 
+fn parse_secrets(imported: Result<Secret, ImportError>) -> Result<ClusterSecrets, Failure> {
+    machine_config::parse_secrets_file(imported.map_err(refusal)?.expose().as_bytes())
+        .map_err(|problems| Failure::refused(problems.to_string()))
+}
+
 async fn read_cluster(
     args: &ImportKubeadmArgs,
-    secrets: &Secret,
-) -> Result<(ClusterSecrets, LiveCluster), Failure> {
+    secrets: &ClusterSecrets,
+) -> Result<LiveCluster, Failure> {
     if args.place.output.as_deref() == Some(Path::new("-")) {
         return Err(Failure::usage(
             "--takeover writes two files, so it cannot print to standard output",
@@ -87,15 +111,36 @@ async fn read_cluster(
         .kubeconfig
         .as_deref()
         .ok_or_else(|| Failure::usage("--takeover requires --kubeconfig"))?;
-    let secrets = machine_config::parse_secrets_file(secrets.expose().as_bytes())
-        .map_err(|problems| Failure::refused(problems.to_string()))?;
-    let live = Box::pin(live_cluster::read(
-        kubeconfig,
-        &secrets,
-        args.live.etcd_version.as_deref(),
-    ))
-    .await?;
-    Ok((secrets, live))
+    Box::pin(live_cluster::read(kubeconfig, secrets)).await
+}
+
+async fn add_etcd_version(
+    args: &ImportKubeadmArgs,
+    secrets: &ClusterSecrets,
+    live: &mut LiveCluster,
+) -> Result<(), Failure> {
+    let requested = args.live.etcd_version.as_deref();
+    live.etcd_version = Box::pin(live_cluster::etcd_version(live, secrets, requested)).await?;
+    Ok(())
+}
+
+fn print_key_notes(secrets: &ClusterSecrets) {
+    if secrets.etcd_shares_kubernetes_ca() {
+        crate::tell!(
+            "warning: etcd uses the Kubernetes CA, so every Kubernetes client certificate, \
+             including a kubelet's, has full access to etcd; to separate the CAs, rotate them \
+             after the takeover"
+        );
+    }
+    let pair = secrets.service_account.as_ref();
+    if pair.is_some_and(|pair| !pair.additional_public_keys.is_empty()) {
+        crate::tell!(
+            "note: the old API servers trust several service account keys. New control planes \
+             sign with the API server's signing key, and accept tokens from the other keys until \
+             you remove serviceAccount.additionalPublicKeys from the secrets file; a rotation \
+             does not replace those keys"
+        );
+    }
 }
 
 /// Validates both files, then writes the secrets first, so that an interrupted import can be repeated.
@@ -105,6 +150,7 @@ fn write_files(
     mut secrets: ClusterSecrets,
 ) -> Result<(), Failure> {
     print_import_findings(imported);
+    print_key_notes(&secrets);
     let config = parse_imported_config(imported)?;
     let folder = args
         .place

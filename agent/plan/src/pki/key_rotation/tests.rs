@@ -350,3 +350,17 @@ fn only_the_forget_pass_lists_the_old_ca_as_forgotten() {
         );
     }
 }
+
+#[test]
+fn additional_token_key_is_trusted_until_its_removal_restarts_the_api_server() {
+    let mut old = new_cluster();
+    let without = Machine::new("controlplane", "", &old).desired();
+    let other = ServiceAccountKey::generate().unwrap().public_pem;
+    old.service_account.as_mut().unwrap().additional_public_keys = vec![other.clone()];
+    let mut machine = Machine::new("controlplane", "", &old);
+    assert_ne!(machine.desired().api_server, without.api_server);
+    machine.rotate_to(&successor(&old));
+    let desired = machine.desired();
+    let file = desired.files().find(|file| file.path.ends_with("/sa.pub"));
+    assert!(file.unwrap().content.expose().contains(&other));
+}

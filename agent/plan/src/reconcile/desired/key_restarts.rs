@@ -11,7 +11,7 @@ use crate::render::with_new_uid_to_force_restart;
 
 impl DesiredState {
     /// Adds a digest of the relevant keys to the inputs of each such component. Nothing changes in a
-    /// cluster that has never been rotated.
+    /// cluster that has never been rotated and has no additional service account keys.
     ///
     /// The controller manager and the scheduler need no digest: they restart whenever their
     /// kubeconfigs are reissued, which happens in every pass.
@@ -30,6 +30,12 @@ impl DesiredState {
                     with_new_uid_to_force_restart(file, &bundle)
                 };
             }
+        }
+        if let (Some(manifest), Some(pair)) = (&mut self.api_server, &secrets.service_account)
+            && !pair.additional_public_keys.is_empty()
+        {
+            let keys = digest(pair.additional_public_keys.concat().as_bytes());
+            *manifest = with_new_uid_to_force_restart(manifest, &keys);
         }
         if let Some(bundle) = rotated_bundle(&secrets.kubernetes_ca) {
             let all_keys = keys_in_use_digest(secrets, RotationScope::Kubernetes);

@@ -209,6 +209,16 @@ impl<'a> RotationFiles<'a> {
                 );
             }
         }
+        let pair = new.service_account.as_ref();
+        if pair.is_some_and(|pair| !pair.additional_public_keys.is_empty())
+            && self.scopes().contains(&RotationScope::Kubernetes)
+        {
+            crate::tell!(
+                "warning: a rotation does not replace serviceAccount.additionalPublicKeys, so \
+                 tokens from those keys stay valid; to revoke them, remove the field from the \
+                 secrets file after rotate finish, and apply the secrets to all control planes"
+            );
+        }
     }
 
     /// Generates new keys in memory, in place of any saved keys.
