@@ -2,6 +2,7 @@
 
 pub mod local_data;
 pub mod takeover;
+pub mod takeover_finish;
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,7 @@ use crate::chart_record::ChartRecord;
 use crate::file::{FieldChange, MachineState};
 use crate::source_revision::SourceRevision;
 use takeover::TakeoverSurvey;
+use takeover_finish::TakeoverFinish;
 
 /// Everything that was observed about a cluster at one time.
 #[derive(Debug, Clone)]
@@ -41,6 +43,8 @@ pub struct Survey {
     pub takeover: Option<Box<TakeoverSurvey>>,
     /// The parts of the old CoreDNS that the end of a takeover would drop, or why they are unknown.
     pub core_dns_losses: Result<Vec<String>, String>,
+    /// Empty unless the cluster file has no `cluster.takeover`, but a machine still has that section.
+    pub takeover_finish: TakeoverFinish,
 }
 
 /// A config rollout that has not ended, or whose machines are still reverting.
@@ -330,6 +334,9 @@ pub struct ErasedDisk {
     pub reason: &'static str,
     pub disk: String,
     pub contents: String,
+    /// The size of the largest disk that may be chosen, if the machine has reported its disks.
+    #[serde(skip)]
+    pub max_bytes: Option<u64>,
 }
 
 /// What a configured machine reports about CPU architectures.
@@ -347,6 +354,8 @@ pub struct KubernetesNode {
     pub ready: bool,
     pub control_plane: bool,
     pub runs_machined: bool,
+    /// Whether the Node is an old worker that stays after a takeover. Known only until the takeover ends.
+    pub is_kept: bool,
     /// The ID of the reset that the Node records. Empty if there is none.
     pub reset_operation: String,
 }

@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use machine_config::{MachineConfig, OldMachine};
+use machine_config::{MachineConfig, OldMachine, Takeover};
 use machine_plan::etcd::maintenance_lock::{LockPurpose, MaintenanceLock};
 use machine_plan::etcd::membership::{EtcdMember, reason_not_to_stop_member};
-use machine_plan::etcd::retirement::{MemberRemoval, is_member_of_machine, plan_member_removal};
+use machine_plan::etcd::retirement::{MemberRemoval, old_machine_of_member, plan_member_removal};
 use machine_plan::health::probe::Probe;
 use machine_plan::kube::drain::DrainLimits;
 use machine_plan::render::{API_SERVER_PORT, ETCD_CLIENT_PORT};
@@ -62,6 +62,7 @@ pub struct ListeningPorts {
 /// An old machine whose Node exists, and whose name and address no machined Node uses.
 pub struct RetiringMachine {
     client: KubeClient,
+    takeover: Takeover,
     machine: OldMachine,
     node: NodeObject,
     /// The address of this control plane's etcd member. `None` with an external etcd.
@@ -77,8 +78,8 @@ impl RetiringMachine {
     ) -> Result<Self, RetirementError> {
         let listed = config
             .takeover()
-            .and_then(|takeover| takeover.machine(name));
-        let machine = listed.cloned().ok_or_else(|| {
+            .and_then(|takeover| Some((takeover, takeover.machine(name)?)));
+        let (takeover, machine) = listed.ok_or_else(|| {
             refused(
                 name,
                 "this control plane's cluster.takeover does not list the machine; run machinectl \
@@ -87,12 +88,13 @@ impl RetiringMachine {
         })?;
         let nodes = client.get::<ObjectList<NodeObject>>(NODES_PATH).await?;
         Ok(Self {
-            node: select_old_node(&machine, nodes.items())?,
+            node: select_old_node(machine, nodes.items())?,
             local_member: config
                 .has_etcd_member()
                 .then(|| facts::observe_host(config).node_ip),
             client,
-            machine,
+            takeover: takeover.clone(),
+            machine: machine.clone(),
         })
     }
 
@@ -192,10 +194,11 @@ impl RetiringMachine {
     }
 
     fn member_among<'a>(&self, members: &'a [EtcdMember]) -> Option<&'a EtcdMember> {
-        let OldMachine { name, address, .. } = &self.machine;
-        members
-            .iter()
-            .find(|member| is_member_of_machine(&member.name, &member.peer_urls, name, &[*address]))
+        let own = members.iter().filter(|member| {
+            old_machine_of_member(&self.takeover, &member.name, &member.peer_urls)
+                == Some(&self.machine)
+        });
+        own.min_by_key(|member| member.address() != Some(self.machine.address))
     }
 
     /// Deletes the Node, unless the machine still runs. A newer Node of the same name is never deleted.

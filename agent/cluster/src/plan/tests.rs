@@ -6,6 +6,7 @@ mod mistakes;
 mod pools;
 mod rollout_warnings;
 mod takeover;
+mod takeover_finish;
 
 use std::collections::BTreeSet;
 
@@ -45,6 +46,7 @@ impl World {
                 version_for_new_machines: None,
                 takeover: None,
                 core_dns_losses: Ok(Vec::new()),
+                takeover_finish: Default::default(),
             },
         };
         names.split(' ').for_each(|name| world.add(name));

@@ -20,7 +20,8 @@ pub enum TakeoverCommand {
     },
     /// Drain an old machine, remove its etcd member, and delete its Node.
     ///
-    /// The command prints when to stop the machine's API server and when to power the machine off, and waits until you have done so.
+    /// The drain starts only if the new machines are healthy and the evicted pods fit on other Nodes.
+    /// When their replacements are ready, the command prints when to stop the machine's API server and when to power the machine off, and waits until you have done so.
     /// You can interrupt it and run it again at any point.
     Retire(RetireArgs),
 }

@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use machine_cluster::kube_objects::{self, is_machined_node};
+use machine_cluster::urls::host_of;
 use machine_config::OldMachine;
-use machine_plan::etcd::retirement::is_member_of_machine;
+use machine_plan::etcd::retirement::{is_member_at, is_member_of_machine};
+use machine_plan::reconcile::config_change::takeover::KeptWorker;
 use machine_plan::render::ETCD_CLIENT_PORT;
 use machined_proto::v1::EtcdMembersRequest;
 use serde_json::Value;
@@ -16,6 +18,15 @@ use super::live::{self, EtcdClient, KubeClient};
 use crate::client::target::{Target, target_of};
 use crate::cluster_file::ClusterFile;
 use crate::failure::{Failure, FailureKind};
+
+/// Records on an old Node which workloads its drain has evicted.
+pub(crate) const EVICTED_ANNOTATION: &str = "machined/evicted-for-takeover";
+
+/// Returns `Some` if the Node is an old worker that stays in the cluster after the takeover.
+pub(crate) fn kept_worker(node: &Value) -> Option<KeptWorker> {
+    let label = |key: &str| node["metadata"]["labels"][key].as_str();
+    KeptWorker::from_labels(kube_objects::name_of(node), label).filter(|_| !is_machined_node(node))
+}
 
 /// The facts about a Node that a takeover depends on.
 #[derive(Debug, Clone, Default)]
@@ -28,6 +39,10 @@ pub(crate) struct NodeFacts {
     pub runs_machined: bool,
     /// Whether `apply` has tested this control plane's API server against the old API servers.
     pub verified: bool,
+    pub is_kept: bool,
+    pub has_eviction_record: bool,
+    /// The hosts in the `--etcd-servers` of an old control plane's API server.
+    pub etcd_hosts: Vec<String>,
 }
 
 impl NodeFacts {
@@ -42,15 +57,20 @@ impl NodeFacts {
             control_plane: metadata["labels"]["node-role.kubernetes.io/control-plane"].is_string(),
             runs_machined: is_machined_node(node),
             verified: metadata["annotations"][live::VERIFIED_ANNOTATION].is_string(),
+            is_kept: kept_worker(node).is_some(),
+            has_eviction_record: metadata["annotations"][EVICTED_ANNOTATION].is_string(),
+            etcd_hosts: Vec::new(),
         }
     }
 }
 
-/// The identity of an etcd member.
+/// The identity and the state of an etcd member.
 #[derive(Debug, Clone)]
 pub(crate) struct MemberFacts {
     pub name: String,
     pub peer_urls: Vec<String>,
+    /// False only if an agent has reported that the member does not respond.
+    pub responds: bool,
 }
 
 impl MemberFacts {
@@ -77,6 +97,11 @@ impl Inventory {
         if cluster.config.external_etcd_endpoints().is_none() {
             let agents = inventory.joined_control_planes(&cluster.file);
             inventory.members = Box::pin(list_members(cluster, &agents)).await?;
+            for node in &mut inventory.nodes {
+                if node.control_plane && !node.runs_machined {
+                    node.etcd_hosts = Box::pin(read_etcd_hosts(kube, &node.name)).await?;
+                }
+            }
         }
         Ok(inventory)
     }
@@ -117,14 +142,64 @@ impl Inventory {
         })
     }
 
+    /// Returns the old machine's etcd member. The address decides, because a member of a host etcd
+    /// has its own name, which another Node may have too.
+    pub(crate) fn member_of(&self, machine: &OldMachine) -> Option<&MemberFacts> {
+        let is_on_other_node = |member: &MemberFacts| {
+            self.nodes.iter().any(|node| {
+                node.name != machine.name && is_member_at(&member.peer_urls, &node.addresses)
+            })
+        };
+        self.old_members().find(|member| {
+            is_member_at(&member.peer_urls, &[machine.address])
+                || (member.name == machine.name && !is_on_other_node(member))
+        })
+    }
+
     pub(crate) fn has_member(&self, machine: &OldMachine) -> bool {
-        self.old_members()
-            .any(|member| member.runs_on(&machine.name, &[machine.address]))
+        self.member_of(machine).is_some()
+    }
+
+    /// Returns the members that a client on the Node `client` may reach at `host`.
+    pub(crate) fn members_at(&self, host: &str, client: &NodeFacts) -> Vec<&MemberFacts> {
+        let ip = host.parse::<IpAddr>().ok();
+        let has_host = |node: &&NodeFacts| {
+            node.name == host || ip.is_some_and(|ip| node.addresses.contains(&ip))
+        };
+        let node = if host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) {
+            Some(client)
+        } else {
+            self.nodes.iter().find(has_host)
+        };
+        let is_reached = |member: &&MemberFacts| match (node, ip) {
+            (Some(node), _) => is_member_at(&member.peer_urls, &node.addresses),
+            (None, Some(ip)) => is_member_at(&member.peer_urls, &[ip]),
+            // Another DNS name may lead to any member.
+            (None, None) => true,
+        };
+        self.members.iter().filter(is_reached).collect()
+    }
+
+    /// Whether the machine stays in the cluster as a worker. An etcd member can never stay.
+    pub(crate) fn is_kept(&self, machine: &OldMachine) -> bool {
+        self.old_node(machine).is_some_and(|node| node.is_kept) && !self.has_member(machine)
     }
 
     pub(crate) fn is_retired(&self, machine: &OldMachine) -> bool {
         self.old_node(machine).is_none() && !self.has_member(machine)
     }
+}
+
+/// Returns no host if the Node's API server has no mirror pod, as after it was stopped.
+async fn read_etcd_hosts(kube: &KubeClient, node: &str) -> Result<Vec<String>, Failure> {
+    let path = format!("/api/v1/namespaces/kube-system/pods/kube-apiserver-{node}");
+    let flags = kube_objects::pod_flags(&kube.get(&path).await?.unwrap_or_default());
+    Ok(flags
+        .iter()
+        .filter(|(name, _)| name == "etcd-servers")
+        .flat_map(|(_, urls)| urls.split(','))
+        .filter_map(host_of)
+        .collect())
 }
 
 /// Prefers the agents, because a new machine's firewall may close etcd's port to the workstation.
@@ -142,6 +217,7 @@ async fn list_members(
     let urls = live::control_plane_urls(&cluster.file, &cluster.config, ETCD_CLIENT_PORT);
     let (_, members) = etcd.members_from_any(&urls).await?;
     let members = members.into_iter().map(|member| MemberFacts {
+        responds: true,
         name: member.name,
         peer_urls: member.peer_urls,
     });
@@ -157,6 +233,7 @@ async fn list_members_via_agent(
     let call = client.etcd_members(EtcdMembersRequest {});
     let response = link.await_response("list the etcd members", call).await?;
     let members = response.members.into_iter().map(|member| MemberFacts {
+        responds: member.silent.is_empty(),
         name: member.name,
         peer_urls: member.peer_urls,
     });

@@ -3,6 +3,7 @@
 pub(crate) mod agent;
 pub(crate) mod options;
 pub(crate) mod plan;
+mod workloads;
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use super::file::TakeoverFile;
 use super::inventory::Inventory;
-use super::live::{self, local_data};
+use super::live::{self, KubeClient, local_data};
 use crate::failure::{Failure, FailureKind};
 use crate::output::{self, confirm_by_typing};
 use crate::wait::ProgressPrinter;
@@ -20,8 +21,13 @@ use crate::{files, tell};
 use agent::RetiringAgent;
 use options::RetireArgs;
 use plan::{CompletedSteps, RetireGoal, RetireStep};
+use workloads::replacements::{Replacements, eviction_patch};
+use workloads::{ClusterWorkloads, WorkloadFinding, list_findings, override_hint};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The pause between two checks that list all pods of the cluster.
+const WORKLOAD_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(cluster: &TakeoverFile, args: &RetireArgs) -> Result<(), Failure> {
     let (file, name) = (&cluster.file, &args.name);
@@ -78,6 +84,12 @@ pub(crate) async fn run(cluster: &TakeoverFile, args: &RetireArgs) -> Result<(),
                 output::pluralize(members_left, "member")
             );
         }
+        // A drain that has already started waits for the workloads instead.
+        let old_node = first.inventory.old_node(machine);
+        let is_resumed = old_node.is_some_and(|node| node.cordoned && node.has_eviction_record);
+        if first.in_service && !first.agent.probe.drained && (args.dry_run || !is_resumed) {
+            Box::pin(check_workloads(&first.kube, args)).await?;
+        }
         if args.dry_run {
             first.agent.retire_member(true).await?;
             return files::print_to_stdout(&format!(
@@ -90,6 +102,19 @@ pub(crate) async fn run(cluster: &TakeoverFile, args: &RetireArgs) -> Result<(),
         Box::pin(retirement.run_steps()).await?;
     }
     files::print_to_stdout(&format!("{name} is retired\n"))
+}
+
+/// Refuses the retirement if the other machines cannot take over the old machine's pods.
+async fn check_workloads(kube: &KubeClient, args: &RetireArgs) -> Result<(), Failure> {
+    let workloads = Box::pin(ClusterWorkloads::read(kube)).await?;
+    let findings = workloads.check_drain(&args.name, &args.allow_unavailable);
+    if findings.is_empty() {
+        return Ok(());
+    }
+    let list = list_findings(&findings, "\n  - ");
+    let mut next = "join or repair the machines that replace this one".to_owned();
+    next.extend(override_hint(&findings).map(|hint| format!("; {hint}")));
+    Err(Failure::refused(format!("cannot retire {}:\n  - {list}", args.name)).with_next_step(next))
 }
 
 fn confirm(name: &str) -> Result<(), Failure> {
@@ -126,7 +151,10 @@ struct Retirement<'a> {
 struct PlannedStep {
     step: RetireStep,
     inventory: Inventory,
+    /// Whether the old machine still serves, so that its retirement can wait without harm.
+    in_service: bool,
     local: LocalData,
+    kube: KubeClient,
     agent: RetiringAgent,
 }
 
@@ -134,6 +162,15 @@ enum StepOutcome {
     Done(&'static str),
     WaitsForCluster(String),
     WaitsForOperator(String),
+}
+
+impl StepOutcome {
+    /// Returns `None` if there are no findings.
+    fn waiting_for(subject: &str, findings: &[WorkloadFinding]) -> Option<Self> {
+        let mut reason = format!("{subject}: {}", list_findings(findings, "; "));
+        reason.extend(override_hint(findings).map(|hint| format!("; {hint}")));
+        (!findings.is_empty()).then_some(Self::WaitsForCluster(reason))
+    }
 }
 
 impl Retirement<'_> {
@@ -159,8 +196,10 @@ impl Retirement<'_> {
                 .next_step(&inventory, &agent.probe, &local.volumes, &self.completed)?;
         Ok(Some(PlannedStep {
             step,
+            in_service: self.goal.is_in_service(&inventory, &agent.probe),
             inventory,
             local,
+            kube,
             agent,
         }))
     }
@@ -173,11 +212,12 @@ impl Retirement<'_> {
             let observed = Box::pin(self.observe()).await;
             let outcome = match observed {
                 Ok(None) => return Ok(()),
-                Ok(Some(PlannedStep { step, agent, .. })) => {
+                Ok(Some(planned)) => {
+                    let step = planned.step;
                     if current.replace(step) != Some(step) {
                         started = Instant::now();
                     }
-                    match Box::pin(self.carry_out(step, &agent)).await {
+                    match Box::pin(self.carry_out(&planned)).await {
                         Ok(StepOutcome::Done(message)) => {
                             self.completed.record(step);
                             self.progress.print_if_changed("done", message);
@@ -218,19 +258,33 @@ impl Retirement<'_> {
                 );
             }
             self.progress.print_if_changed(subject, &reason);
+            let pause = match current {
+                Some(RetireStep::Drain | RetireStep::WaitForReplacements) => WORKLOAD_POLL_INTERVAL,
+                _ => POLL_INTERVAL,
+            };
             self.progress
-                .pause_between_polls("the step above", POLL_INTERVAL)
+                .pause_between_polls("the step above", pause)
                 .await;
         }
     }
 
-    async fn carry_out(
-        &mut self,
-        step: RetireStep,
-        agent: &RetiringAgent,
-    ) -> Result<StepOutcome, Failure> {
+    /// Repeats the workload checks and records the evictions. Returns `None` if the drain may start.
+    async fn prepare_drain(&self, kube: &KubeClient) -> Result<Option<StepOutcome>, Failure> {
+        let name = &self.args.name;
+        let workloads = Box::pin(ClusterWorkloads::read(kube)).await?;
+        let findings = workloads.check_drain(name, &self.args.allow_unavailable);
+        let waiting = StepOutcome::waiting_for("the drain cannot start", &findings);
+        if waiting.is_none() {
+            let path = format!("/api/v1/nodes/{name}");
+            kube.patch(&path, &eviction_patch(&workloads, name)).await?;
+        }
+        Ok(waiting)
+    }
+
+    async fn carry_out(&mut self, planned: &PlannedStep) -> Result<StepOutcome, Failure> {
+        let PlannedStep { kube, agent, .. } = planned;
         let (rollout, name) = (&self.cluster.file.rollout, &self.args.name);
-        Ok(match step {
+        Ok(match planned.step {
             RetireStep::CheckEtcd => {
                 agent.retire_member(true).await?;
                 StepOutcome::Done("etcd keeps its quorum after the removal")
@@ -245,10 +299,27 @@ impl Retirement<'_> {
                 }
             }
             RetireStep::Drain => {
+                if planned.in_service {
+                    match Box::pin(self.prepare_drain(kube)).await {
+                        Ok(None) => {}
+                        Ok(Some(waiting)) => return Ok(waiting),
+                        Err(failure) => return Ok(StepOutcome::WaitsForCluster(failure.message)),
+                    }
+                }
                 agent
                     .drain(&rollout.drain_args(), &mut self.progress)
                     .await?;
                 StepOutcome::Done("the Node is drained")
+            }
+            RetireStep::WaitForReplacements => {
+                match Box::pin(Replacements::read(kube, name)).await {
+                    Ok(replacements) => StepOutcome::waiting_for(
+                        "evicted pods have no ready replacement",
+                        &replacements.find_missing(&self.args.allow_unavailable),
+                    )
+                    .unwrap_or(StepOutcome::Done("the evicted workloads have recovered")),
+                    Err(failure) => StepOutcome::WaitsForCluster(failure.message),
+                }
             }
             RetireStep::MoveLeadership => {
                 self.needed_for_quorum = agent.retire_member(false).await?;

@@ -6,7 +6,7 @@ use machine_config::{OldMachine, Takeover};
 use serde_json::{Value, json};
 
 use super::file::TakeoverFile;
-use super::inventory::Inventory;
+use super::inventory::{Inventory, NodeFacts};
 use super::live;
 use crate::failure::Failure;
 use crate::output::{self, OutputFormat};
@@ -29,7 +29,7 @@ pub(crate) fn report(takeover: &Takeover, inventory: &Inventory, path: &str) -> 
     let remaining = takeover
         .machines
         .iter()
-        .filter(|machine| !inventory.is_retired(machine));
+        .filter(|machine| !inventory.is_retired(machine) && !inventory.is_kept(machine));
     let next_machine = remaining.min_by_key(|machine| {
         (
             state(takeover, inventory, machine) != "retiring",
@@ -70,10 +70,15 @@ pub(crate) fn report(takeover: &Takeover, inventory: &Inventory, path: &str) -> 
     };
     let machines: Vec<_> = takeover.machines.iter().map(describe).collect();
     let new_machines: Vec<_> = inventory.new_nodes().map(|node| &node.name).collect();
+    let new_nodes: Vec<_> = inventory
+        .new_nodes()
+        .map(|node| json!({ "name": node.name, "ready": node.ready }))
+        .collect();
     json!({
         "from": takeover.from.as_str(),
         "machines": machines,
         "newMachines": new_machines,
+        "newNodes": new_nodes,
         "unlisted": unlisted,
         "readyToFinish": next_machine.is_none() && unlisted.is_empty(),
         "next": name::insert_program_name_and_context(next),
@@ -81,20 +86,27 @@ pub(crate) fn report(takeover: &Takeover, inventory: &Inventory, path: &str) -> 
 }
 
 fn state(takeover: &Takeover, inventory: &Inventory, machine: &OldMachine) -> &'static str {
-    let had_member = machine.role.is_control_plane() && takeover.etcd_minor.is_some();
+    // The members of a host etcd may also run on workers, and not on every control plane.
+    let has_lost_member = |node: &NodeFacts| {
+        machine.role.is_control_plane()
+            && takeover.etcd_minor.is_some()
+            && (node.has_eviction_record || !node.ready)
+    };
     match (inventory.old_node(machine), inventory.has_member(machine)) {
         (None, false) => "retired",
-        (Some(node), has_member) if !node.cordoned && has_member == had_member => "active",
+        _ if inventory.is_kept(machine) => "kept",
+        (Some(node), has_member) if !node.cordoned && (has_member || !has_lost_member(node)) => {
+            "active"
+        }
         _ => "retiring",
     }
 }
 
-/// Returns the Nodes and etcd members that neither run machined nor are listed as old machines.
+/// Returns the Nodes and etcd members that do not run machined, and are neither listed nor kept.
 fn unlisted_machines(takeover: &Takeover, inventory: &Inventory) -> BTreeSet<String> {
-    let nodes = inventory
-        .nodes
-        .iter()
-        .filter(|node| !node.runs_machined && takeover.machine(&node.name).is_none());
+    let nodes = inventory.nodes.iter().filter(|node| {
+        !node.runs_machined && !node.is_kept && takeover.machine(&node.name).is_none()
+    });
     let members = inventory.old_members().filter(|member| {
         !takeover
             .machines
@@ -125,11 +137,17 @@ fn to_text(report: &Value) -> String {
     ];
     let rows = list("machines").map(|machine| fields.map(|field| cell(&machine[field])).to_vec());
     let mut text = output::format_table(&header, rows) + "\n";
-    for (label, field) in [
-        ("new machines", "newMachines"),
-        ("unlisted machines", "unlisted"),
-    ] {
-        let names: Vec<_> = list(field).map(cell).collect();
+    let describe_new = |node: &Value| {
+        let readiness = if node["ready"] == true {
+            "Ready"
+        } else {
+            "NotReady"
+        };
+        format!("{} ({readiness})", cell(&node["name"]))
+    };
+    let new: Vec<_> = list("newNodes").map(describe_new).collect();
+    let unlisted: Vec<_> = list("unlisted").map(cell).collect();
+    for (label, names) in [("new machines", new), ("unlisted machines", unlisted)] {
         if !names.is_empty() {
             text.push_str(&format!("{label}: {}\n", names.join(", ")));
         }

@@ -11,6 +11,7 @@ use machine_plan::formats::minor_version::parse_minor_version;
 use machine_plan::health::probe::Probe;
 use machine_plan::network::tunnel::{PublishedTunnelKey, TUNNEL_KEY_ANNOTATION};
 use machine_plan::provision::pool::PoolNode;
+use machine_plan::reconcile::config_change::takeover::KeptWorker;
 use machine_plan::reconcile::observed::{NodeAddresses, ObservedNode, ObservedPeerNode};
 use machine_plan::render::{REMOVE_WORKER_ROLE_SENTINEL, WORKER_ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
@@ -191,6 +192,12 @@ impl NodeObject {
             .node_info
             .os_image
             .starts_with(Self::OS_IMAGE_PREFIX)
+    }
+
+    /// Returns `Some` if the Node is an old worker that stays in the cluster after a takeover.
+    pub fn to_kept_worker(&self) -> Option<KeptWorker> {
+        let label = |key: &str| self.metadata.labels.get(key).map(String::as_str);
+        KeptWorker::from_labels(&self.metadata.name, label).filter(|_| !self.runs_machined())
     }
 
     fn names_and_addresses(&self) -> NodeAddresses {

@@ -9,8 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use machine_plan::formats::os_version::OsVersion;
 use machine_plan::health::probe::Probe;
 use machine_plan::render::{
-    Adoption, OldDnsDecision, UserEditableObject, decide_adoption, decide_old_dns,
-    format_kind_and_name, object_key, old_nodes_hint, takeover_marker,
+    Adoption, KEEP_WORKER_LABEL, OldDnsDecision, UserEditableObject, decide_adoption,
+    decide_old_dns, format_kind_and_name, object_key, old_nodes_hint, takeover_marker,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -29,6 +29,7 @@ const DNS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const CONTROL_PLANES_PATH: &str =
     "/api/v1/nodes?labelSelector=node-role.kubernetes.io%2Fcontrol-plane";
+const SYSTEM_SERVICES_PATH: &str = "/api/v1/namespaces/kube-system/services";
 
 impl KubeApi {
     /// Returns the name of a control plane that runs another OS, according to the first of the
@@ -92,7 +93,8 @@ impl KubeApi {
         let old_nodes = old_nodes.map_err(|why| apply_error(why.to_string()))?;
         if let Some(name) = old_nodes.first() {
             return Err(apply_error(format!(
-                "Node {name} does not run machined and needs the existing add-ons; {}",
+                "Node {name} does not run machined and needs the existing add-ons; to keep a \
+                 worker, give its Node the label {KEEP_WORKER_LABEL}=true; {}",
                 old_nodes_hint(&old_nodes)
             )));
         }
@@ -121,6 +123,7 @@ async fn list_old_nodes(client: &KubeClient, path: &str) -> Result<Vec<String>, 
     let nodes = client.get::<ObjectList<NodeObject>>(path).await?.items();
     Ok(nodes
         .iter()
+        .filter(|node| node.to_kept_worker().is_none())
         .map(NodeObject::to_observed_peer)
         .filter(|node| node.runs_other_os)
         .map(|node| node.name)
@@ -250,18 +253,22 @@ impl ObjectClient {
         while Instant::now() < deadline {
             let old = self.read(&deployment).await?;
             let new = self.read(daemon_set).await?;
-            let service = self.read(service).await?;
-            let (Some(old), Some(new), Some(service)) = (old, new, service) else {
+            let (Some(old), Some(new)) = (old, new) else {
                 return Ok(());
             };
-            match decide_old_dns(&old.value, &new.value, &service.value) {
+            let services = self
+                .client
+                .get::<ObjectList<Value>>(SYSTEM_SERVICES_PATH)
+                .await;
+            let services = services.map_err(|why| kube_error("read", service)(why.to_string()))?;
+            match decide_old_dns(&old.value, &new.value, &services.items()) {
                 OldDnsDecision::Delete => return self.delete(&old).await,
                 OldDnsDecision::Wait => tokio::time::sleep(DNS_POLL_INTERVAL).await,
                 OldDnsDecision::Keep => {
                     tracing::warn!(
-                        "kept the old CoreDNS Deployment, because the Service kube-dns does not \
-                         select the new pods; set the Service's selector to k8s-app=kube-dns, \
-                         then delete the Deployment"
+                        "kept the old CoreDNS Deployment, because a DNS Service in kube-system \
+                         does not select the new pods; set the Service's selector to \
+                         k8s-app=kube-dns, then delete the Deployment"
                     );
                     return Ok(());
                 }

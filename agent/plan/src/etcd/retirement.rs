@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use machine_config::{OldMachine, Takeover};
+
 use super::maintenance_lock::{
     LockStatus, ObservedLock, lock_status, reason_not_to_remove_while_another_leaves,
 };
@@ -15,8 +17,26 @@ pub fn is_member_of_machine(
     machine_name: &str,
     addresses: &[IpAddr],
 ) -> bool {
+    member_name == machine_name || is_member_at(peer_urls, addresses)
+}
+
+/// Whether an etcd member with these peer URLs listens on one of the addresses.
+pub fn is_member_at(peer_urls: &[String], addresses: &[IpAddr]) -> bool {
     let mut peers = peer_urls.iter().filter_map(|url| peer_url_ip(url));
-    member_name == machine_name || peers.any(|ip| addresses.contains(&ip))
+    peers.any(|ip| addresses.contains(&ip))
+}
+
+/// Returns the old machine that runs an etcd member. The address takes precedence, because a member
+/// of a host etcd has its own name, which another machine may have too.
+pub fn old_machine_of_member<'a>(
+    takeover: &'a Takeover,
+    member_name: &str,
+    peer_urls: &[String],
+) -> Option<&'a OldMachine> {
+    let mut machines = takeover.machines.iter();
+    machines
+        .find(|old| is_member_at(peer_urls, &[old.address]))
+        .or_else(|| takeover.machine(member_name))
 }
 
 /// The decision on a request to remove an old machine's etcd member.
@@ -98,6 +118,22 @@ mod tests {
             MemberRemoval::WithoutLock => "no lock",
             MemberRemoval::Wait(_) => "wait",
             MemberRemoval::Refuse(_) => "refuse",
+        }
+    }
+
+    #[test]
+    fn member_belongs_to_the_machine_at_its_address_whatever_its_name() {
+        let text = include_bytes!("../../../config/tests/documents/accepted/takeover.yaml");
+        let config = machine_config::parse_and_validate(text).unwrap().config;
+        for (name, host, expected) in [
+            ("etcd1", 11, Some("old1")),
+            ("old1", 12, Some("old2")),
+            ("old1", 99, Some("old1")),
+            ("etcd1", 99, None),
+        ] {
+            let urls = [format!("https://192.0.2.{host}:2380")];
+            let found = old_machine_of_member(config.takeover().unwrap(), name, &urls);
+            assert_eq!(found.map(|old| old.name.as_str()), expected);
         }
     }
 

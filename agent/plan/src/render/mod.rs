@@ -95,12 +95,12 @@ pub(crate) use objects::admin_role_binding;
 pub use objects::{
     Adoption, AppliedDigests, ApplyDecision, BOOTSTRAP_TOKEN_LIFETIME, BootstrapToken,
     CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, EarlierConfig, InvalidTokenError,
-    ManifestError, ObjectRemovedFromConfig, OldDnsDecision, TOKEN_SECRET_TYPE, TOKEN_USAGES,
-    UserEditableObject, addon_objects, decide_adoption, decide_apply, decide_old_dns,
-    find_manifest_config_key, format_kind_and_name, is_token_id, kubeadm_cluster_objects,
-    kubeadm_join_command, object_key, objects_removed_from_config, old_nodes_hint,
-    parse_user_manifests, takeover_marker, token_secret_name, unwanted_addon_objects,
-    user_editable_objects,
+    KEEP_WORKER_LABEL, ManifestError, ObjectRemovedFromConfig, OldDnsDecision, TOKEN_SECRET_TYPE,
+    TOKEN_USAGES, UserEditableObject, addon_objects, decide_adoption, decide_apply, decide_old_dns,
+    find_manifest_config_key, format_kind_and_name, is_dns_service_of, is_token_id,
+    kubeadm_cluster_objects, kubeadm_join_command, object_key, objects_removed_from_config,
+    old_nodes_hint, parse_user_manifests, takeover_marker, token_secret_name,
+    unwanted_addon_objects, user_editable_objects,
 };
 pub(crate) use platform::fallback_time_servers_file;
 pub use pod::{STATIC_POD_DIR, with_new_uid_to_force_restart};

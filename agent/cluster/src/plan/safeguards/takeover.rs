@@ -1,11 +1,18 @@
 //! Decides which findings about a takeover block the plan.
 
+mod addresses;
 mod dependencies;
+mod endpoint;
+mod etcd_space;
+mod finish;
 mod health;
+mod host_paths;
 mod machines;
 mod old_etcd;
 mod security;
 mod settings;
+
+use std::fmt::Display;
 
 use super::{Findings, Review};
 use crate::plan::{Action, Blocker, BlockerKind, Plan};
@@ -17,7 +24,8 @@ impl Review<'_> {
         let survey = self.inputs.survey;
         match survey.takeover.as_deref() {
             Some(takeover) => self.check_running_takeover(takeover, found),
-            None => found.blockers.extend(finish_blocker(survey)),
+            None if survey.has_machine_in_takeover() => finish::check(survey, found),
+            None => {}
         }
     }
 
@@ -53,11 +61,23 @@ impl Review<'_> {
             ));
         }
         warnings.extend(settings::warnings(takeover));
-        warnings.extend(old_etcd::warnings(takeover));
+        warnings.extend(endpoint::warnings(takeover));
+        warnings.extend(old_etcd::warnings(survey, takeover));
+        warnings.extend(etcd_space::warning(survey, takeover));
+        warnings.extend(host_paths::warnings(takeover));
         warnings.extend(dependencies::warnings(takeover));
+        warnings.extend(finish::early_warning(takeover));
+        for finding in endpoint::check(takeover) {
+            if !only_removes && (needs_health || finding.blocks_config_updates) {
+                blockers.push(finding.blocker);
+            } else {
+                warnings.push(finding.blocker.message);
+            }
+        }
         for (blocks, findings) in [
             (!only_removes, settings::check(takeover)),
-            (needs_health, old_etcd::check(takeover)),
+            (needs_health, old_etcd::check(survey, takeover)),
+            (needs_health, etcd_space::check(survey, takeover)),
             (needs_health, machines::check_list(survey, takeover)),
             (needs_health, health::check(survey, takeover)),
         ] {
@@ -127,64 +147,13 @@ fn comparison_failure(takeover: &TakeoverSurvey) -> Option<&QueryError> {
     }
 }
 
-/// Refuses to remove `cluster.takeover` from the machines while an old Node or etcd member exists,
-/// or if CoreDNS would break.
-fn finish_blocker(survey: &Survey) -> Option<Blocker> {
-    if !survey.has_machine_in_takeover() {
-        return None;
-    }
-    let (nodes, members) = match (&survey.nodes, &survey.members) {
-        (Ok(nodes), Ok(members)) => (nodes, members),
-        (Err(why), _) | (_, Err(why)) => {
-            return Some(blocker(
-                BlockerKind::TakeoverUnreachable,
-                format!(
-                    "cannot finish the takeover, because the Nodes or etcd members are unknown: {why}"
-                ),
-                "check the control planes with machinectl health; if a config needs a repair first, send it with machinectl apply-config",
-            ));
-        }
-    };
-    let nodes = nodes.iter().filter(|node| !node.runs_machined);
-    let members = members
-        .iter()
-        .filter(|member| !survey.runs_machined(&member.name));
-    let old: Vec<_> = nodes
-        .map(|node| format!("Node {}", node.name))
-        .chain(members.map(health::describe_member))
-        .collect();
-    if old.is_empty() {
-        return core_dns_blocker(survey);
-    }
-    Some(blocker(
-        BlockerKind::TakeoverUnfinished,
-        format!(
-            "cannot finish the takeover while old machines are in the cluster: {}",
-            old.join(", ")
-        ),
-        "restore cluster.takeover, and remove each old machine with machinectl takeover retire NAME",
-    ))
-}
-
-fn core_dns_blocker(survey: &Survey) -> Option<Blocker> {
-    match &survey.core_dns_losses {
-        Ok(losses) if losses.is_empty() => None,
-        Ok(losses) => Some(blocker(
-            BlockerKind::TakeoverDns,
-            format!(
-                "finishing the takeover replaces CoreDNS, which would lose {}",
-                losses.join(", ")
-            ),
-            "to keep your CoreDNS, set cluster.dns.enabled to false; otherwise remove these \
-             additions from the Corefile and from the Deployment kube-system/coredns",
-        )),
-        Err(why) => Some(blocker(
-            BlockerKind::TakeoverUnreachable,
-            format!(
-                "cannot finish the takeover, because the old CoreDNS cannot be examined: {why}"
-            ),
-            "check that this workstation can reach the Kubernetes API",
-        )),
+/// Joins the first few names, and counts the rest.
+fn short_list(names: &[impl Display]) -> String {
+    const SHOWN: usize = 5;
+    let shown: Vec<_> = names.iter().take(SHOWN).map(ToString::to_string).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 

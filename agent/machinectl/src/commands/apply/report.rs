@@ -183,10 +183,12 @@ pub(super) fn to_text(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
     if let Some(takeover) = survey.takeover.as_ref().filter(|found| found.live.is_ok()) {
         let old: Vec<_> = takeover
             .old_nodes()
+            .filter(|node| !node.summary.is_kept)
             .map(|node| node.summary.name.clone())
             .collect();
         let state = if old.is_empty() {
-            "no old Node remains; to finish, remove cluster.takeover and apply".to_owned()
+            "no old Node remains to be retired; to finish, remove cluster.takeover and apply"
+                .to_owned()
         } else {
             format!("old machines to replace and retire: {}", list_names(&old))
         };
@@ -416,6 +418,7 @@ mod tests {
             version_for_new_machines: None,
             takeover: None,
             core_dns_losses: Ok(Vec::new()),
+            takeover_finish: Default::default(),
         };
         let plan = machine_cluster::plan::plan(&Default::default(), &survey);
         let next = fail_if_machines_were_skipped(&survey, &plan)

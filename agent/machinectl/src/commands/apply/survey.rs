@@ -125,6 +125,7 @@ async fn survey_quietly(cluster: &ManagedCluster) -> Survey {
         version_for_new_machines,
         takeover: None,
         core_dns_losses: Ok(Vec::new()),
+        takeover_finish: Default::default(),
     };
     // A takeover's survey connects to addresses in the file.
     if cluster.gitops.is_none() {
@@ -494,6 +495,7 @@ fn convert_node(node: v1::KubernetesNode) -> KubernetesNode {
         ready: node.ready,
         control_plane: node.control_plane,
         runs_machined: node.runs_machined,
+        is_kept: false,
         reset_operation: node.reset_operation,
     }
 }

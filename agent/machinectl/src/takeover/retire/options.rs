@@ -19,6 +19,9 @@ pub struct RetireArgs {
     /// The facts that only the operator can confirm.
     #[command(flatten)]
     pub confirmed: RetireConfirmations,
+    /// Accept that this workload has no ready replacement pod, or this DaemonSet no ready pod on a new machine. A namespace stands for all its workloads.
+    #[arg(long, value_name = "NAMESPACE[/NAME]", value_delimiter = ',')]
+    pub allow_unavailable: Vec<String>,
     /// Run the checks, and change nothing.
     #[arg(long)]
     pub dry_run: bool,

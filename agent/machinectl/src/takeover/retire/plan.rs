@@ -1,17 +1,18 @@
 //! Chooses the next step of a retirement, without any I/O.
 //!
-//! An old API server uses only its local etcd member, and pods reach it through the `kubernetes`
+//! An old API server may use only its local etcd member, and pods reach it through the `kubernetes`
 //! Service whatever the load balancer does. It therefore stops before its member is removed: while
 //! it can still write to etcd, it takes itself out of that Service and finishes its requests. The
 //! member is removed before the power-off, because the quorum may need the member's vote.
 
 use machine_config::{Endpoint, OldMachine, Takeover, TakeoverSource};
+use machine_plan::render::KEEP_WORKER_LABEL;
 use machined_proto::v1::InspectOldMachineResponse;
 
 use super::options::RetireConfirmations;
 use crate::command;
 use crate::failure::Failure;
-use crate::takeover::inventory::Inventory;
+use crate::takeover::inventory::{Inventory, NodeFacts};
 
 /// The steps of a retirement. Each can be repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +20,7 @@ pub(crate) enum RetireStep {
     CheckEtcd,
     WaitForGates,
     Drain,
+    WaitForReplacements,
     MoveLeadership,
     WaitForApiServerStop,
     RemoveMember,
@@ -34,6 +36,7 @@ pub(crate) struct CompletedSteps {
     etcd_checked: bool,
     gates_open: bool,
     drained: bool,
+    replacements_ready: bool,
     leadership_moved: bool,
 }
 
@@ -43,6 +46,7 @@ impl CompletedSteps {
             RetireStep::CheckEtcd => self.etcd_checked = true,
             RetireStep::WaitForGates => self.gates_open = true,
             RetireStep::Drain => (self.drained, self.gates_open) = (true, false),
+            RetireStep::WaitForReplacements => self.replacements_ready = true,
             RetireStep::MoveLeadership => self.leadership_moved = true,
             _ => {}
         }
@@ -76,7 +80,8 @@ impl RetireGoal<'_> {
         if inventory.is_retired(self.machine) {
             return Ok(false);
         }
-        if inventory.old_node(self.machine).is_none() {
+        let Some(node) = inventory.old_node(self.machine) else {
+            let member = inventory.member_of(self.machine);
             return Err(self
                 .refusal(
                     "it has an etcd member but no Node, so the member may belong to a new machine \
@@ -85,7 +90,16 @@ impl RetireGoal<'_> {
                 .with_next_step(command!(
                     "if the member is the old machine's, restart its kubelet to register the \
                      Node; if the machine is dead, run: machinectl etcd remove-member {}",
-                    self.machine.name
+                    member.map_or("", |member| member.name.as_str())
+                )));
+        };
+        if node.is_kept {
+            return Err(self
+                .refusal("its Node has the label that keeps a worker in the cluster")
+                .with_next_step(format!(
+                    "to retire the machine anyway, first run: kubectl label node {} \
+                     {KEEP_WORKER_LABEL}-",
+                    node.name
                 )));
         }
         if !inventory.new_nodes().any(|node| node.control_plane) {
@@ -120,6 +134,7 @@ impl RetireGoal<'_> {
         if self.machine.role.is_control_plane() {
             problems.extend(self.control_plane_problems(inventory, probe, off));
         }
+        problems.extend(self.etcd_client_problems(inventory));
         if !problems.is_empty() {
             let (name, list) = (&self.machine.name, problems.join("\n  - "));
             return Err(Failure::refused(format!(
@@ -128,8 +143,7 @@ impl RetireGoal<'_> {
         }
 
         // Once the machine is partly down, a gate such as "all Nodes are Ready" cannot open.
-        let in_service =
-            ready && (probe.api_server_listens || !self.machine.role.is_control_plane());
+        let in_service = self.is_in_service(inventory, probe);
         Ok(if seems_off && ready {
             RetireStep::WaitForNotReady
         } else if has_member && !completed.etcd_checked {
@@ -138,6 +152,8 @@ impl RetireGoal<'_> {
             RetireStep::WaitForGates
         } else if !off && !drained {
             RetireStep::Drain
+        } else if in_service && !completed.replacements_ready {
+            RetireStep::WaitForReplacements
         } else if probe.api_server_listens && has_member && !completed.leadership_moved {
             RetireStep::MoveLeadership
         } else if probe.api_server_listens {
@@ -149,6 +165,47 @@ impl RetireGoal<'_> {
         } else {
             RetireStep::WaitForPowerOff
         })
+    }
+
+    /// Whether the machine's Node is Ready and, on a control plane, its API server runs. Otherwise
+    /// the machine is dead or half retired, and waiting for other workloads would only prolong that.
+    pub(crate) fn is_in_service(
+        &self,
+        inventory: &Inventory,
+        probe: &InspectOldMachineResponse,
+    ) -> bool {
+        let node = inventory.old_node(self.machine);
+        node.is_some_and(|node| node.ready)
+            && (probe.api_server_listens || !self.machine.role.is_control_plane())
+    }
+
+    /// Finds the other old API servers whose last working etcd server is this machine's member.
+    fn etcd_client_problems(&self, inventory: &Inventory) -> Vec<String> {
+        let Some(leaving) = inventory.member_of(self.machine) else {
+            return Vec::new();
+        };
+        let depends_on_member = |node: &&NodeFacts| {
+            let mut working = node
+                .etcd_hosts
+                .iter()
+                .flat_map(|host| inventory.members_at(host, node))
+                .filter(|member| member.responds)
+                .peekable();
+            working.peek().is_some() && working.all(|member| member.peer_urls == leaving.peer_urls)
+        };
+        inventory
+            .nodes
+            .iter()
+            .filter(|node| node.ready && node.name != self.machine.name)
+            .filter(depends_on_member)
+            .map(|node| {
+                format!(
+                    "the API server on {0} would lose its last etcd server; retire {0} first, or \
+                     add a new control plane to its --etcd-servers",
+                    node.name
+                )
+            })
+            .collect()
     }
 
     fn data_problems(
@@ -180,9 +237,10 @@ impl RetireGoal<'_> {
             && (probe.etcd_listens || (!off && endpoints.iter().any(is_this_machine)))
         {
             problems.push(
-                "a member of the external etcd runs on this machine; move the member to another \
-                 host with etcdctl, and update cluster.etcd.external.endpoints and the old API \
-                 servers"
+                "a member of the external etcd runs on this machine; to replace the members \
+                 too, undo the takeover and import the cluster again with --etcd-dir; otherwise \
+                 move the member to another host with etcdctl, and update \
+                 cluster.etcd.external.endpoints and the old API servers"
                     .to_owned(),
             );
         }

@@ -3,36 +3,8 @@
 use machine_cluster::kube_objects::{items, text};
 use serde_json::Value;
 
-use crate::cluster_file::ClusterFile;
-use crate::failure::Failure;
-use crate::takeover::live;
-
-/// Describes everything that CoreDNS loses when the takeover finishes with this cluster file.
-pub(super) async fn find_losses(file: &ClusterFile) -> Result<Vec<String>, Failure> {
-    let Some(config) = file
-        .control_plane_config()
-        .filter(|config| config.installs_coredns())
-    else {
-        return Ok(Vec::new());
-    };
-    let kube = live::connect_kube(file, &config).await?;
-    let Some(deployment) = kube
-        .get("/apis/apps/v1/namespaces/kube-system/deployments/coredns")
-        .await?
-    else {
-        return Ok(Vec::new());
-    };
-    let config_map = kube
-        .get("/api/v1/namespaces/kube-system/configmaps/coredns")
-        .await?
-        .unwrap_or_default();
-    Ok(losses(
-        &deployment["spec"]["template"]["spec"],
-        &config_map["data"],
-    ))
-}
-
-fn losses(pod: &Value, files: &Value) -> Vec<String> {
+/// Describes everything that the old `pod` spec loses. `files` is the data of the ConfigMap `coredns`.
+pub(super) fn losses(pod: &Value, files: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for volume in items(&pod["volumes"]) {
         let source = &volume["configMap"];

@@ -3,8 +3,8 @@
 use machine_config::MachineConfig;
 use machine_node::ledger::Ledger;
 use machine_plan::reconcile::config_change::takeover::{
-    ClusterMachines, check_same_minor_versions, check_section_added, check_section_is_permanent,
-    check_section_removed,
+    ClusterMachines, check_kept_workers, check_same_minor_versions, check_section_added,
+    check_section_is_permanent, check_section_removed,
 };
 use tonic::Status;
 
@@ -35,7 +35,9 @@ pub(super) async fn check_takeover_change(
             check_section_added(added, &list_machines(old, control).await?)
         }
         (Some(removed), None) => {
-            check_section_removed(removed, &list_machines(old, control).await?, try_mode)
+            let cluster = list_machines(old, control).await?;
+            check_section_removed(removed, &cluster, try_mode)
+                .and_then(|()| check_kept_workers(new, &cluster.kept_workers))
         }
         _ => Ok(()),
     };
@@ -55,6 +57,8 @@ async fn list_machines(
     for node in control.list_nodes().await.map_err(cannot_check)? {
         if node.runs_machined {
             cluster.new_nodes.push(node.name);
+        } else if let Some(worker) = node.kept_worker {
+            cluster.kept_workers.push(worker);
         } else {
             cluster.old_nodes.push(node.name);
         }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use machine_plan::reconcile::config_change::takeover::KeptWorker;
 use serde_json::json;
 
 use crate::kube::access::cluster_access;
@@ -51,6 +52,7 @@ pub struct NodeSummary {
     pub ready: bool,
     pub control_plane: bool,
     pub runs_machined: bool,
+    pub kept_worker: Option<KeptWorker>,
     /// The ID of the reset operation that has annotated the Node.
     pub reset_operation: Option<String>,
 }
@@ -64,6 +66,7 @@ pub async fn list_node_summaries(client: &KubeClient) -> Result<Vec<NodeSummary>
         ready: is_ready(&node),
         control_plane: node.to_observed_peer().control_plane,
         runs_machined: node.runs_machined(),
+        kept_worker: node.to_kept_worker(),
         reset_operation: node.metadata.annotations.get(RESET_ANNOTATION).cloned(),
         name: node.metadata.name,
     };

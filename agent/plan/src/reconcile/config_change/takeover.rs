@@ -1,10 +1,11 @@
 //! Decides when a control plane accepts a config that adds, changes or removes `cluster.takeover`.
 
-use machine_config::{MachineConfig, Takeover};
+use machine_config::{ComponentImageSource, MachineConfig, Takeover};
 
 use super::{ConfigConflict, conflict};
 use crate::etcd::membership::EtcdMember;
-use crate::render;
+use crate::etcd::retirement::old_machine_of_member;
+use crate::render::{self, KEEP_WORKER_LABEL};
 use crate::upgrade::minor_versions::{OsImageVersions, PinnedVersions};
 
 const FIELD: &str = "cluster.takeover";
@@ -14,10 +15,67 @@ const FIELD: &str = "cluster.takeover";
 pub struct ClusterMachines {
     /// The names of the Nodes that run machined.
     pub new_nodes: Vec<String>,
-    /// The names of all other Nodes.
+    /// The names of the other Nodes, except kept workers.
     pub old_nodes: Vec<String>,
+    pub kept_workers: Vec<KeptWorker>,
     /// Empty with an external etcd.
     pub members: Vec<EtcdMember>,
+}
+
+/// A worker that does not run machined, and stays in the cluster after the takeover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeptWorker {
+    pub name: String,
+    pub runs_windows: bool,
+}
+
+impl KeptWorker {
+    /// Returns `None` unless the Node has [`KEEP_WORKER_LABEL`]. A control plane can never stay.
+    pub fn from_labels<'a>(name: &str, label: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
+        let is_control_plane = label("node-role.kubernetes.io/control-plane")
+            .or(label("node-role.kubernetes.io/master"))
+            .is_some();
+        (label(KEEP_WORKER_LABEL) == Some("true") && !is_control_plane).then(|| Self {
+            name: name.to_owned(),
+            runs_windows: label("kubernetes.io/os") == Some("windows"),
+        })
+    }
+}
+
+/// Refuses to finish a takeover with a config whose add-ons do not work on a kept worker.
+pub fn check_kept_workers(
+    config: &MachineConfig,
+    workers: &[KeptWorker],
+) -> Result<(), ConfigConflict> {
+    if *config.control_plane_image_source() != ComponentImageSource::Embedded {
+        return Ok(());
+    }
+    let has_proxy = config.kube_proxy().enabled;
+    for KeptWorker { name, runs_windows } in workers {
+        let (problem, alternative) = if !runs_windows && (has_proxy || config.installs_coredns()) {
+            (
+                "cannot run the kube-proxy and CoreDNS pods from the machined OS image",
+                "set cluster.proxy.enabled and cluster.dns.enabled to false",
+            )
+        } else if has_proxy && config.has_node_load_balancer() {
+            // The usual kube-proxy DaemonSet for Windows reads the same ConfigMap.
+            (
+                "has no node load balancer, which the new ConfigMap kube-proxy would use",
+                "set cluster.proxy.enabled to false",
+            )
+        } else {
+            continue;
+        };
+        return Err(conflict(
+            "cluster.image",
+            format!("cannot finish the takeover, because the kept worker {name} {problem}"),
+            &format!(
+                "set cluster.image to a registry; to keep managing the existing add-ons yourself, \
+                 {alternative} instead"
+            ),
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses a first config with which a machine with this image would not run the old etcd version.
@@ -100,9 +158,7 @@ pub fn check_section_removed(
     // A new machine may reuse the name or address of a retired machine.
     let is_old = |member: &&EtcdMember| {
         !cluster.new_nodes.contains(&member.name)
-            && takeover
-                .control_planes()
-                .any(|old| old.name == member.name || member.address() == Some(old.address))
+            && old_machine_of_member(takeover, &member.name, &member.peer_urls).is_some()
     };
     let members = cluster
         .members
@@ -120,7 +176,10 @@ pub fn check_section_removed(
             "cannot finish the takeover while old machines remain: {}",
             remaining.join(", ")
         ),
-        "keep cluster.takeover, and retire each old machine with machinectl takeover retire",
+        &format!(
+            "keep cluster.takeover, and retire each old machine with machinectl takeover retire; \
+             to keep a worker, give its Node the label {KEEP_WORKER_LABEL}=true"
+        ),
     ))
 }
 
@@ -192,6 +251,48 @@ mod tests {
         assert_eq!(check_section_removed(takeover, &cluster, false), Ok(()));
         assert!(check_section_removed(takeover, &cluster, true).is_err());
         assert!(check_section_added(takeover, &cluster).is_err());
+    }
+
+    #[test]
+    fn only_a_worker_with_the_label_is_kept() {
+        let keep = (KEEP_WORKER_LABEL, "true");
+        for (labels, runs_windows) in [
+            (vec![keep], Some(false)),
+            (vec![keep, ("kubernetes.io/os", "windows")], Some(true)),
+            (
+                vec![keep, ("node-role.kubernetes.io/control-plane", "")],
+                None,
+            ),
+            (vec![(KEEP_WORKER_LABEL, "false")], None),
+        ] {
+            let label = |key: &str| Some(labels.iter().find(|(own, _)| *own == key)?.1);
+            let kept = KeptWorker::from_labels("w1", label);
+            assert_eq!(kept.map(|worker| worker.runs_windows), runs_windows);
+        }
+    }
+
+    #[test]
+    fn kept_worker_never_gets_add_ons_that_it_cannot_run() {
+        let no_add_ons = "proxy: {enabled: false}\n  dns: {enabled: false}";
+        for (settings, runs_windows, is_accepted) in [
+            ("image: embedded", false, false),
+            ("proxy: {enabled: false}", false, false),
+            (no_add_ons, false, true),
+            ("image: registry.k8s.io", false, true),
+            ("nodeLoadBalancer: true", true, false),
+            ("nodeLoadBalancer: false", true, true),
+        ] {
+            let text = format!(
+                "apiVersion: machined/v1\nkind: MachineConfig\n\
+                 machine: {{role: controlplane, hostname: cp1}}\n\
+                 cluster:\n  name: demo\n  id: 0123456789abcdef\n  kubernetesVersion: v1.37.0\n  \
+                 controlPlaneEndpoint: api.example\n  {settings}\n"
+            );
+            let parsed = machine_config::parse_and_validate(text.as_bytes()).unwrap();
+            let name = "w1".to_owned();
+            let result = check_kept_workers(&parsed.config, &[KeptWorker { name, runs_windows }]);
+            assert_eq!(result.is_ok(), is_accepted, "{settings}");
+        }
     }
 
     #[test]

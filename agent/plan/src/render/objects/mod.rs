@@ -28,7 +28,8 @@ pub use cluster_owned::{
 pub use dropped::{EarlierConfig, ObjectRemovedFromConfig, objects_removed_from_config};
 pub(crate) use rbac::admin_role_binding;
 pub use takeover::{
-    Adoption, OldDnsDecision, decide_adoption, decide_old_dns, old_nodes_hint, takeover_marker,
+    Adoption, KEEP_WORKER_LABEL, OldDnsDecision, decide_adoption, decide_old_dns,
+    is_dns_service_of, old_nodes_hint, takeover_marker,
 };
 pub use token::{
     BootstrapToken, InvalidTokenError, TOKEN_SECRET_TYPE, TOKEN_USAGES, is_token_id,

@@ -4,6 +4,9 @@ use serde_json::{Value, json};
 
 use super::{CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, SYSTEM_NAMESPACE, config_map};
 
+/// With the value `true`, marks the Node of an old worker that stays in the cluster after a takeover.
+pub const KEEP_WORKER_LABEL: &str = "machined/keep-after-takeover";
+
 /// Returns the ConfigMap that exists from the first join until the old add-ons have been replaced.
 #[must_use]
 pub fn takeover_marker() -> Value {
@@ -95,17 +98,25 @@ pub enum OldDnsDecision {
     Delete,
     /// Only the old pods answer queries so far.
     Wait,
-    /// The DNS Service does not select the new pods, so it still needs the old pods.
+    /// A DNS Service does not select the new pods, so it still needs the old pods.
     Keep,
 }
 
-/// Decides whether the cluster's DNS keeps working without the old `deployment`.
+/// Decides whether the cluster's DNS keeps working without the old `deployment`. `services` are
+/// the Services in its namespace.
 #[must_use]
-pub fn decide_old_dns(deployment: &Value, daemon_set: &Value, service: &Value) -> OldDnsDecision {
-    let labels = &daemon_set["spec"]["template"]["metadata"]["labels"];
-    let selects_new_pods = service["spec"]["selector"]
-        .as_object()
-        .is_some_and(|selector| selector.iter().all(|(key, value)| labels[key] == *value));
+pub fn decide_old_dns(
+    deployment: &Value,
+    daemon_set: &Value,
+    services: &[Value],
+) -> OldDnsDecision {
+    // Kubespray names its DNS Service `coredns`.
+    let selects_new_pods = services
+        .iter()
+        .filter(|service| {
+            service["metadata"]["name"] == "kube-dns" || is_dns_service_of(service, deployment)
+        })
+        .all(|service| selects_pods_of(service, daemon_set));
     let is_positive = |count: &Value| count.as_u64().is_some_and(|count| count > 0);
     if !selects_new_pods {
         OldDnsDecision::Keep
@@ -116,6 +127,20 @@ pub fn decide_old_dns(deployment: &Value, daemon_set: &Value, service: &Value) -
     } else {
         OldDnsDecision::Delete
     }
+}
+
+/// Whether the Service sends port 53 to the pods of a Deployment or DaemonSet.
+#[must_use]
+pub fn is_dns_service_of(service: &Value, workload: &Value) -> bool {
+    let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
+    ports.any(|port| port["port"] == 53) && selects_pods_of(service, workload)
+}
+
+fn selects_pods_of(service: &Value, workload: &Value) -> bool {
+    let labels = &workload["spec"]["template"]["metadata"]["labels"];
+    service["spec"]["selector"]
+        .as_object()
+        .is_some_and(|selector| selector.iter().all(|(key, value)| labels[key] == *value))
 }
 
 #[cfg(test)]
@@ -156,11 +181,22 @@ mod tests {
             (0, 0, "kube-dns", OldDnsDecision::Delete),
             (2, 1, "other", OldDnsDecision::Keep),
         ] {
-            let deployment = json!({ "status": { "availableReplicas": old } });
+            let mut deployment = json!({ "status": { "availableReplicas": old } });
+            deployment["spec"]["template"]["metadata"]["labels"]["k8s-app"] = selector.into();
             let mut daemon_set = json!({ "status": { "numberAvailable": new } });
             daemon_set["spec"]["template"]["metadata"]["labels"]["k8s-app"] = "kube-dns".into();
-            let service = json!({ "spec": { "selector": { "k8s-app": selector } } });
-            assert_eq!(decide_old_dns(&deployment, &daemon_set, &service), expected);
+            for name in ["kube-dns", "coredns"] {
+                let spec =
+                    json!({ "selector": { "k8s-app": selector }, "ports": [{ "port": 53 }] });
+                let services = [
+                    json!({ "metadata": { "name": name }, "spec": spec }),
+                    json!({ "metadata": { "name": "metrics-server" } }),
+                ];
+                assert_eq!(
+                    decide_old_dns(&deployment, &daemon_set, &services),
+                    expected
+                );
+            }
         }
     }
 }

@@ -23,12 +23,17 @@ pub(super) fn old_machine_of<'a>(
     let is_old = |old: &&OldMachine| {
         survey.machine(&member.name).is_none() || has_old_node(takeover, &old.name)
     };
-    section.machine(&member.name).or(by_address.filter(is_old))
+    by_address.filter(is_old).or(section.machine(&member.name))
 }
 
 fn is_at(member: &EtcdMember, old: &OldMachine) -> bool {
-    let mut hosts = member.peer_urls.iter().filter_map(|url| host_of(url));
+    let mut hosts = member.peer_urls.iter().filter_map(|url| peer_host(url));
     hosts.any(|host| host.parse::<std::net::IpAddr>() == Ok(old.address))
+}
+
+/// Also accepts a URL without TLS, which has its own blocker.
+pub(super) fn peer_host(url: &str) -> Option<String> {
+    host_of(&url.replacen("http://", "https://", 1))
 }
 
 fn has_old_node(takeover: &TakeoverSurvey, name: &str) -> bool {
@@ -41,6 +46,7 @@ pub(super) fn check_list(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Bloc
     for node in takeover.old_nodes() {
         let name = &node.summary.name;
         let problem = match section.machine(name) {
+            None if node.summary.is_kept => continue,
             None => "is missing from",
             Some(old) if old.role.is_control_plane() != node.summary.control_plane => {
                 "has the wrong role in"
@@ -71,7 +77,8 @@ pub(super) fn check_list(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Bloc
                                  machine is retired",
                                 old.name
                             ),
-                            "move the member to a machine outside the cluster",
+                            "to replace the members too, import the cluster again with \
+                             --etcd-dir; otherwise move the member to a machine outside the cluster",
                         )
                     }),
             );

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::RetireStep::*;
 use super::*;
-use crate::takeover::inventory::{MemberFacts, NodeFacts};
+use crate::takeover::inventory::MemberFacts;
 use crate::takeover::status;
 
 /// A cluster of old1 (which is being retired), old2, the old worker w1 and the new control plane cp1.
@@ -37,11 +37,13 @@ impl Scenario {
                 control_plane: role.is_control_plane(),
                 runs_machined: name == "cp1",
                 verified: name == "cp1",
+                ..NodeFacts::default()
             });
             if role.is_control_plane() {
                 members.push(MemberFacts {
                     name: name.to_owned(),
                     peer_urls: vec![format!("https://{address}:2380")],
+                    responds: true,
                 });
             }
             if name != "cp1" {
@@ -106,7 +108,7 @@ impl Scenario {
                 WaitForPowerOff => self.power_off(),
                 WaitForNotReady => self.inventory.nodes[0].ready = false,
                 DeleteNode => drop(self.inventory.nodes.remove(0)),
-                CheckEtcd | WaitForGates | MoveLeadership => {}
+                CheckEtcd | WaitForGates | WaitForReplacements | MoveLeadership => {}
             }
             completed.record(step);
             steps.push(step);
@@ -119,6 +121,13 @@ impl Scenario {
             drained: self.probe.drained,
             ..Default::default()
         };
+    }
+
+    /// Makes old1 a worker, which keeps its etcd member.
+    fn make_worker(&mut self) {
+        self.takeover.machines[0].role = Role::Worker;
+        self.inventory.nodes[0].control_plane = false;
+        self.probe.api_server_listens = false;
     }
 
     fn first_step(&self) -> Option<RetireStep> {
@@ -143,6 +152,7 @@ fn api_server_stops_before_the_member_leaves_and_the_machine_powers_off_last() {
         WaitForGates,
         Drain,
         WaitForGates,
+        WaitForReplacements,
         MoveLeadership,
         WaitForApiServerStop,
         RemoveMember,
@@ -155,7 +165,7 @@ fn api_server_stops_before_the_member_leaves_and_the_machine_powers_off_last() {
 
 #[test]
 fn run_that_is_killed_at_any_step_is_completed_by_the_next_run() {
-    for limit in 0..=10 {
+    for limit in 0..=11 {
         let mut cluster = Scenario::new();
         let mut steps = [cluster.run(limit), cluster.run(20)].concat();
         steps.retain(|step| {
@@ -174,7 +184,7 @@ fn run_that_is_killed_at_any_step_is_completed_by_the_next_run() {
 #[test]
 fn not_ready_node_is_kept_while_its_machine_is_on() {
     let mut cluster = Scenario::new();
-    cluster.run(7);
+    cluster.run(8);
     cluster.inventory.nodes[0].ready = false;
     cluster.confirmed.powered_off = true;
     assert_eq!(cluster.first_step(), Some(WaitForPowerOff));
@@ -260,6 +270,7 @@ fn external_etcd_is_left_alone_and_must_not_run_on_the_machine() {
         WaitForGates,
         Drain,
         WaitForGates,
+        WaitForReplacements,
         WaitForApiServerStop,
         WaitForPowerOff,
         WaitForNotReady,
@@ -285,10 +296,84 @@ fn status_follows_the_nodes_and_members() {
 
 #[test]
 fn volume_that_appears_during_a_retirement_stops_the_next_step() {
-    for steps in 0..10 {
+    for steps in 0..11 {
         let mut cluster = Scenario::new();
         cluster.run(steps);
         cluster.local_volumes = vec!["postgres-1".to_owned()];
         cluster.assert_refused("postgres-1");
     }
+}
+
+#[test]
+fn repeated_command_waits_for_replacements_only_while_the_machine_serves() {
+    let mut cluster = Scenario::new();
+    cluster.run(3);
+    assert!(cluster.run(6).contains(&WaitForReplacements));
+    assert!(!cluster.probe.api_server_listens);
+    assert!(!cluster.run(20).contains(&WaitForReplacements));
+}
+
+#[test]
+fn host_etcd_member_is_found_by_address_on_a_worker_too() {
+    let mut cluster = Scenario::new();
+    cluster.make_worker();
+    cluster.inventory.members[0].name = "etcd1".to_owned();
+    cluster.inventory.members[1].name = "old1".to_owned();
+    assert_eq!(cluster.status()["machines"][0]["state"], "active");
+    assert_eq!(cluster.status()["unlisted"], serde_json::json!([]));
+    let node = cluster.inventory.nodes.remove(0);
+    cluster.assert_refused("no Node");
+    let failure = cluster.next(&CompletedSteps::default()).unwrap_err();
+    assert!(format!("{failure:?}").contains("remove-member etcd1"));
+    cluster.inventory.nodes.insert(0, node);
+    let steps = cluster.run(20);
+    assert_eq!(
+        steps[4..7],
+        [WaitForReplacements, RemoveMember, WaitForPowerOff]
+    );
+    assert_eq!(cluster.inventory.members.len(), 2);
+}
+
+#[test]
+fn no_running_api_server_loses_its_last_etcd_server() {
+    for (hosts, own_member_responds, is_refused) in [
+        ("127.0.0.1", true, false),
+        ("192.0.2.11 192.0.2.12", true, false),
+        ("192.0.2.11 192.0.2.12", false, true),
+        ("192.0.2.11 192.0.2.13 192.0.2.99", true, true),
+        ("192.0.2.11 192.0.2.21", false, false),
+        ("old1", true, true),
+        ("etcd.example", true, false),
+    ] {
+        let mut cluster = Scenario::new();
+        cluster.inventory.nodes[1].etcd_hosts = hosts.split(' ').map(str::to_owned).collect();
+        cluster.inventory.members[1].responds = own_member_responds;
+        if is_refused {
+            cluster.assert_refused("API server on old2 would lose");
+            cluster.inventory.members[0].responds = false;
+        }
+        assert_eq!(cluster.first_step(), Some(CheckEtcd), "{hosts}");
+    }
+}
+
+#[test]
+fn kept_worker_is_not_retired_and_allows_the_finish_unless_it_runs_etcd() {
+    let mut cluster = Scenario::new();
+    cluster.make_worker();
+    cluster.inventory.nodes[0].is_kept = true;
+    cluster.assert_refused("keeps a worker");
+    cluster.inventory.nodes.drain(1..3);
+    cluster.inventory.members.remove(1);
+    assert_eq!(cluster.status()["readyToFinish"], false);
+    cluster.inventory.members.remove(0);
+    assert_eq!(cluster.status()["machines"][0]["state"], "kept");
+    assert_eq!(cluster.status()["readyToFinish"], true);
+}
+
+#[test]
+fn status_reports_whether_new_nodes_are_ready() {
+    let mut cluster = Scenario::new();
+    cluster.inventory.nodes[3].ready = false;
+    let expected = serde_json::json!([{ "name": "cp1", "ready": false }]);
+    assert_eq!(cluster.status()["newNodes"], expected);
 }
