@@ -10,11 +10,12 @@ pub(crate) use config_rollout::DRAINING_FIELDS;
 use std::collections::BTreeSet;
 
 use machine_config::Role;
+use machine_plan::etcd::retirement::is_member_of_machine;
 
 use super::inputs::{ClusterState, Inputs, is_bootstrapped};
 use super::{Action, Phase, Plan, Step};
 use crate::file::MachineState;
-use crate::survey::{ConfigState, Found, Survey, SurveyedMachine};
+use crate::survey::{ConfigState, EtcdMember, Found, Survey, SurveyedMachine};
 
 pub(super) use schedule::schedule;
 
@@ -281,7 +282,18 @@ fn unlisted_names(survey: &Survey) -> Vec<String> {
         .chain(survey.pool_members.iter().map(|member| &member.name))
         .collect();
     let nodes = survey.nodes.iter().flatten().map(|node| &node.name);
-    let members = survey.members.iter().flatten().map(|member| &member.name);
+    // An old member's name may differ from its machine's.
+    let is_on_old_machine = |member: &EtcdMember| {
+        let takeover = survey.takeover.iter();
+        let mut old = takeover.flat_map(|takeover| &takeover.settings.section.machines);
+        old.any(|old| {
+            is_member_of_machine(&member.name, &member.peer_urls, &old.name, &[old.address])
+        })
+    };
+    let members = survey.members.iter().flatten();
+    let members = members
+        .filter(|member| !is_on_old_machine(member))
+        .map(|member| &member.name);
     let unlisted = nodes
         .chain(members)
         .filter(|name| !name.is_empty() && !listed.contains(name))

@@ -1,5 +1,7 @@
 //! The facts about a cluster that is being taken over. `plan` evaluates them.
 
+mod api_clients;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -8,6 +10,8 @@ use machine_pki::CaKind;
 
 use super::local_data::LocalData;
 use super::{EtcdMember, KubernetesNode};
+
+pub use api_clients::{AddOnClient, ApiClients, parse_server};
 
 /// The settings of the cluster file and its secrets that must fit the running cluster.
 #[derive(Debug, Clone)]
@@ -32,6 +36,8 @@ pub struct KeyFacts {
     pub front_proxy_fingerprint: String,
     /// The service account key's ID, as in a token's `kid`.
     pub token_key_id: String,
+    /// The IDs of `serviceAccount.additionalPublicKeys`.
+    pub additional_token_key_ids: Vec<String>,
     pub has_imported_encryption: bool,
 }
 
@@ -69,8 +75,7 @@ pub struct LiveCluster {
     pub front_proxy_fingerprints: Vec<String>,
     /// The DNS domain that kubeadm has recorded.
     pub dns_domain: Option<String>,
-    /// The API server in the kubeconfig of kubeadm's kube-proxy.
-    pub kube_proxy_server: Option<String>,
+    pub clients: ApiClients,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -89,14 +94,24 @@ pub struct LiveNode {
     pub flags: BTreeMap<&'static str, Vec<(String, String)>>,
     /// Whether Flannel runs on this old Node and expects the OS to provide its CNI plugin.
     pub needs_flannel_plugin: bool,
-    pub is_from_cluster_api: bool,
+    /// The keys of the Node's labels and annotations, which show the controllers that manage it.
+    pub metadata_keys: Vec<String>,
     pub runs_windows: bool,
     /// The addresses of an old Node's running pods that do not use the host's network.
     pub pod_addresses: Vec<IpAddr>,
-    /// Each DaemonSet on an old Node, with a host path that kubelet creates if the path is missing.
-    pub created_host_paths: Vec<(String, String)>,
+    /// The `hostPath` volumes of the DaemonSets on an old Node.
+    pub host_paths: Vec<HostPath>,
     /// Empty unless the Node is old.
     pub local: LocalData,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostPath {
+    /// The namespace and the name.
+    pub daemon_set: String,
+    pub path: String,
+    /// The volume's `type`, which may be empty.
+    pub kind: String,
 }
 
 /// The facts that a ready API server reports about itself.
@@ -122,6 +137,20 @@ pub struct LiveEtcd {
     pub database_bytes: u64,
     pub alarms: Vec<String>,
     pub key_mismatch: Option<KeyMismatch>,
+    /// The settings that the old members of a stacked etcd report, by member name.
+    pub member_settings: BTreeMap<String, MemberSettings>,
+    /// Whether a stacked etcd authorizes requests by etcd user.
+    pub has_authentication: bool,
+    /// The first directories and keys in a stacked etcd that neither Kubernetes nor machined owns.
+    pub other_keys: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct MemberSettings {
+    /// `None` if the member does not report its quota. Negative if the quota is off.
+    pub quota_bytes: Option<i64>,
+    /// Empty if the member does not serve its command line.
+    pub flags: Vec<(String, String)>,
 }
 
 /// A conflict between the data in etcd and the encryption keys of the secrets file.

@@ -34,6 +34,7 @@ pub struct KubeClient {
     ca_pem: String,
     tls: Arc<ClientConfig>,
     token: Option<Secret>,
+    max_response_bytes: usize,
 }
 
 impl std::fmt::Debug for KubeClient {
@@ -111,6 +112,7 @@ impl KubeClient {
             server_name: credentials.server_name,
             ca_pem: credentials.ca_pem,
             token: credentials.token,
+            max_response_bytes: MAX_RESPONSE_BYTES,
         })
     }
 
@@ -127,6 +129,14 @@ impl KubeClient {
     pub fn with_server_name(self, name: &str) -> Self {
         Self {
             server_name: Some(name.to_owned()),
+            ..self
+        }
+    }
+
+    /// Makes a request fail if its response is larger.
+    pub fn with_response_limit(self, max_response_bytes: usize) -> Self {
+        Self {
+            max_response_bytes,
             ..self
         }
     }
@@ -250,7 +260,7 @@ impl KubeClient {
         tokio::spawn(connection);
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+        let body = Limited::new(response.into_body(), self.max_response_bytes)
             .collect()
             .await;
         let body = body

@@ -1,10 +1,16 @@
 //! Collects the facts about a cluster that is being taken over, and changes nothing.
 
+mod add_ons;
+mod api_clients;
 mod core_dns;
+mod dns_services;
+mod finish;
 mod image;
+mod kubelets;
 mod missing_section;
 pub(super) mod observe;
 mod observe_etcd;
+mod other_keys;
 mod pods;
 mod stored_data;
 
@@ -58,18 +64,20 @@ fn key_facts(file: &ClusterFile, has_stacked_etcd: bool) -> KeyFacts {
             .signing_ca(*kind)
             .is_none_or(|ca| !is_within_validity_period(ca.certificate_pem(), SystemTime::now()))
     });
-    let digest = secrets
-        .service_account
-        .as_ref()
-        .and_then(|pair| public_key_fingerprint(&pair.public))
-        .and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok());
+    let pair = secrets.service_account.as_ref();
+    let key_id = |public: &String| {
+        let hex = public_key_fingerprint(public)?;
+        Some(BASE64URL_NOPAD.encode(&HEXLOWER.decode(hex.as_bytes()).ok()?))
+    };
+    let additional = pair.iter().flat_map(|pair| &pair.additional_public_keys);
     KeyFacts {
         unusable_cas,
         front_proxy_fingerprint: secrets
             .ca(CaKind::FrontProxy)
             .and_then(|ca| certificate_fingerprint(&ca.issuing_certificate))
             .unwrap_or_default(),
-        token_key_id: BASE64URL_NOPAD.encode(&digest.unwrap_or_default()),
+        token_key_id: pair.and_then(|pair| key_id(&pair.public)).unwrap_or_default(),
+        additional_token_key_ids: additional.filter_map(key_id).collect(),
         has_imported_encryption: secrets.encryption.imported.is_some(),
     }
 }

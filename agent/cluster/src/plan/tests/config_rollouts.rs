@@ -85,6 +85,7 @@ fn config_goes_through_a_rollout_unless_a_rollout_cannot_carry_it() {
                 reason: "volume",
                 disk: String::new(),
                 contents: String::new(),
+                max_bytes: None,
             };
             update(world, "w1").erases.push(erased);
         },

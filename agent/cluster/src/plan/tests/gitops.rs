@@ -180,6 +180,7 @@ fn change_that_needs_an_operator_stops_the_whole_revision() {
         reason: "volume",
         disk: "sdb".to_owned(),
         contents: String::new(),
+        max_bytes: None,
     };
     stops("erases a disk", &|world| {
         update(world, "c3", |update| update.erases.push(erased.clone()))

@@ -1,3 +1,6 @@
+mod endpoint;
+mod etcd;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -6,8 +9,8 @@ use machine_pki::CaKind;
 use super::BlockerKind::*;
 use super::*;
 use crate::survey::takeover::{
-    ApiServer, KeyFacts, KeyMismatch, LiveCluster, LiveEtcd, LiveNode, QueryError, QueryErrorKind,
-    TakeoverSettings, TakeoverSurvey,
+    ApiClients, ApiServer, HostPath, KeyFacts, KeyMismatch, LiveCluster, LiveEtcd, LiveNode,
+    QueryError, QueryErrorKind, TakeoverSettings, TakeoverSurvey, parse_server,
 };
 
 const CONFIG: &str = "apiVersion: machined/v1
@@ -58,7 +61,10 @@ impl World {
                 etcd: Ok(LiveEtcd::default()),
                 endpoint_addresses: vec![ip(100)],
                 endpoint_error: None,
-                kube_proxy_server: Some("https://192.0.2.100:6443".to_owned()),
+                clients: ApiClients {
+                    kube_proxy: parse_server("https://192.0.2.100:6443"),
+                    ..ApiClients::default()
+                },
                 front_proxy_fingerprints: Vec::new(),
                 dns_domain: Some("cluster.local".to_owned()),
             }),
@@ -107,7 +113,29 @@ impl World {
     }
 
     fn old_host_path(&mut self, path: &str) {
-        self.live().nodes[1].created_host_paths = vec![("add-ons/agent".into(), path.into())];
+        self.live().nodes[1].host_paths = vec![HostPath {
+            daemon_set: "add-ons/agent".to_owned(),
+            path: path.to_owned(),
+            kind: "DirectoryOrCreate".to_owned(),
+        }];
+    }
+
+    fn install_disk(&mut self, name: &str, bytes: u64) {
+        self.machine(name).erases = vec![crate::survey::ErasedDisk {
+            reason: "install",
+            disk: "/dev/sda".to_owned(),
+            contents: "empty".to_owned(),
+            max_bytes: Some(bytes),
+        }];
+    }
+
+    /// Returns the only warning that contains `text`.
+    #[track_caller]
+    fn warning_with(&self, text: &str) -> String {
+        let mut found = self.plan().warnings;
+        found.retain(|warning| warning.contains(text));
+        assert_eq!(found.len(), 1, "{text}: {:?}", self.plan().warnings);
+        found.remove(0)
     }
 
     fn register(&mut self, name: &str, host: u8, is_old: bool) {
@@ -249,10 +277,10 @@ fn every_difference_blocks_with_and_without_new_machines() {
             w.live().nodes[0].needs_flannel_plugin = true
         }),
         (TakeoverEndpoint, |w| {
-            w.live().kube_proxy_server = Some("https://127.0.0.1:6443".into())
+            w.live().clients.kube_proxy = parse_server("https://127.0.0.1:6443")
         }),
         (TakeoverEndpoint, |w| {
-            w.live().kube_proxy_server = Some("https://192.0.2.1:6443".into())
+            w.live().clients.kube_proxy = parse_server("https://192.0.2.1:6443")
         }),
         (TakeoverEndpoint, |w| {
             w.live().endpoint_addresses = vec![ip(2)]
@@ -321,7 +349,7 @@ fn unreachable_cluster_is_never_bootstrapped() {
 fn endpoint_on_loopback_blocks_without_kube_proxy() {
     let mut world = World::taking_over("c1");
     world.takeover().settings.config = parse(&CONFIG.replace("192.0.2.100", "127.0.0.1"));
-    world.live().kube_proxy_server = None;
+    world.live().clients.kube_proxy = None;
     assert_eq!(world.blockers(), [TakeoverEndpoint]);
 }
 
@@ -347,6 +375,7 @@ fn clients_of_a_virtual_ip_must_use_port_6443() {
     for (endpoint, kube_proxy, virtual_ip, expected) in [
         (6443, 6443, true, vec![]),
         (8443, 8443, false, vec![]),
+        (8443, 8443, true, vec![TakeoverEndpoint; 2]),
         (8443, 6443, true, vec![TakeoverEndpoint]),
         (6443, 8443, true, vec![TakeoverEndpoint]),
     ] {
@@ -356,7 +385,8 @@ fn clients_of_a_virtual_ip_must_use_port_6443() {
         }
         let mut world = World::taking_over("c1");
         world.takeover().settings.config = parse(&text);
-        world.live().kube_proxy_server = Some(format!("https://192.0.2.100:{kube_proxy}"));
+        world.live().clients.kube_proxy =
+            parse_server(&format!("https://192.0.2.100:{kube_proxy}"));
         assert_eq!(world.blockers(), expected, "{endpoint} {kube_proxy}");
     }
 }
@@ -606,7 +636,10 @@ fn possible_conflicts_with_the_new_machines_warn_without_blocking() {
     type Case = (&'static str, fn(&mut World));
     let cases: &[Case] = &[
         ("spec.paused", |w| {
-            w.live().nodes[0].is_from_cluster_api = true
+            w.live().nodes[0].metadata_keys = vec!["cluster.x-k8s.io/machine".into()]
+        }),
+        ("system-upgrade-controller manages c-old2", |w| {
+            w.live().nodes[1].metadata_keys = vec!["plan.upgrade.cattle.io/os".into()]
         }),
         ("c-old1 runs Windows", |w| {
             w.live().nodes[0].runs_windows = true
@@ -654,6 +687,7 @@ fn harmless_settings_of_the_old_cluster_add_no_finding() {
     world.old_etcd_flag("force-new-cluster", "False");
     world.old_etcd_flag("quota-backend-bytes", "8589934592");
     world.etcd().database_bytes = 3 << 30;
+    world.install_disk("c1", 100 << 30);
     world.extend_config("etcd: {extraArgs: {quota-backend-bytes: '8589934592'}}");
     world.live().nodes[0].pod_addresses = vec![[10, 244, 0, 1].into()];
     for path in ["/usr/lib/modules", "/usrdata", "/var/lib/calico"] {

@@ -97,6 +97,7 @@ pub(super) fn by_reset(lost: &[String]) -> ErasedDisk {
         } else {
             lost.join("; ")
         },
+        max_bytes: None,
     }
 }
 
@@ -139,6 +140,7 @@ fn select(
         reason,
         disk,
         contents: contents.to_owned(),
+        max_bytes: candidates.iter().map(|disk| disk.bytes).max(),
     }
 }
 

@@ -7,14 +7,18 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use http::uri::PathAndQuery;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Bytes;
+use machine_cluster::kube_objects::{items, text};
 use machine_config::ClusterSecrets;
 use machine_pki::{CaKind, IssuedCertificate};
 use machine_plan::etcd::snapshot::SnapshotChecksumVerifier;
 use prost::Message;
 use rustls::ClientConfig;
+use serde_json::Value;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::failure::Failure;
@@ -23,12 +27,16 @@ use crate::kube_api::connection::{
     REQUEST_TIMEOUT, Server, issue_client_certificate, tls_config, transport_failure, within,
 };
 
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
 const KEYS_PER_PAGE: i64 = 2000;
+const MAX_DEBUG_VARS_BYTES: usize = 1 << 20;
 
 /// The credentials for an etcd cluster. Each call names the member's client URL.
 #[derive(Clone)]
 pub struct EtcdClient {
     tls: Arc<ClientConfig>,
+    http1_tls: Arc<ClientConfig>,
 }
 
 impl std::fmt::Debug for EtcdClient {
@@ -52,6 +60,7 @@ impl EtcdClient {
         };
         Ok(Self {
             tls: tls_config(&ca, Some(&client), "h2")?,
+            http1_tls: tls_config(&ca, Some(&client), "http/1.1")?,
         })
     }
 
@@ -82,6 +91,58 @@ impl EtcdClient {
             format!("{kind} on member {:x}", alarm.member)
         };
         Ok(response.alarms.iter().map(describe).collect())
+    }
+
+    /// Whether etcd's own authentication denies this client's reads. Unlike the call `AuthStatus`,
+    /// a read adds no entry to the Raft log.
+    pub async fn denies_reads(&self, url: &str) -> Result<bool, Failure> {
+        let request = RangeRequest {
+            key: b"/machined".to_vec(),
+            ..RangeRequest::default()
+        };
+        let response: Result<RangeResponse, Status> = self.send(url, RANGE, request).await?;
+        // InvalidArgument reports a missing user name.
+        let denials = [Code::PermissionDenied, Code::InvalidArgument];
+        Ok(response.is_err_and(|status| denials.contains(&status.code())))
+    }
+
+    /// Returns the first key that does not sort before `start`.
+    pub async fn first_key_from(
+        &self,
+        url: &str,
+        start: Vec<u8>,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let request = RangeRequest {
+            key: start,
+            range_end: vec![0],
+            limit: 1,
+            keys_only: true,
+        };
+        let entries = self.range(url, request).await?.entries;
+        Ok(entries.into_iter().next().map(|entry| entry.key))
+    }
+
+    /// Reads a member's command line from `/debug/vars`.
+    pub async fn command_line(&self, url: &str) -> Result<Vec<String>, Failure> {
+        let server = Server::parse(url)?;
+        let stream = server.connect(&self.http1_tls, &server.host).await?;
+        let exchange = async {
+            let request = http::Request::get("/debug/vars")
+                .header(http::header::HOST, server.authority.as_str())
+                .body(Empty::<Bytes>::new())?;
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+            // The task ends with the sender, which also receives any connection error.
+            tokio::spawn(connection);
+            let body = sender.send_request(request).await?.into_body();
+            let body = Limited::new(body, MAX_DEBUG_VARS_BYTES).collect().await?;
+            let variables = serde_json::from_slice::<Value>(&body.to_bytes())?;
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(variables)
+        };
+        let variables = within(REQUEST_TIMEOUT, url, Box::pin(exchange))
+            .await?
+            .map_err(|error| transport_failure(url, &*error))?;
+        let words = items(&variables["cmdline"]);
+        Ok(words.map(|word| text(word).to_owned()).collect())
     }
 
     /// Reads the `count` oldest and `count` newest entries below `directory`, which has no trailing
@@ -134,7 +195,7 @@ impl EtcdClient {
     }
 
     async fn range(&self, url: &str, request: RangeRequest) -> Result<RangeResponse, Failure> {
-        self.call(url, "/etcdserverpb.KV/Range", request).await
+        self.call(url, RANGE, request).await
     }
 
     /// Downloads a snapshot to a new file that only its owner can read, and returns its size and
@@ -174,6 +235,20 @@ impl EtcdClient {
         Q: Message + Send + Sync + 'static,
         R: Message + Default + Send + Sync + 'static,
     {
+        let response = self.send(url, method, request).await?;
+        response.map_err(|status| call_failure(url, method, &status))
+    }
+
+    async fn send<Q, R>(
+        &self,
+        url: &str,
+        method: &'static str,
+        request: Q,
+    ) -> Result<Result<R, Status>, Failure>
+    where
+        Q: Message + Send + Sync + 'static,
+        R: Message + Default + Send + Sync + 'static,
+    {
         let mut grpc = within(REQUEST_TIMEOUT, url, Box::pin(self.connect(url))).await??;
         let codec = ProstCodec::<Q, R>::default();
         let call = grpc.unary(
@@ -182,9 +257,7 @@ impl EtcdClient {
             codec,
         );
         let response = within(REQUEST_TIMEOUT, url, Box::pin(call)).await?;
-        response
-            .map(tonic::Response::into_inner)
-            .map_err(|status| call_failure(url, method, &status))
+        Ok(response.map(tonic::Response::into_inner))
     }
 
     async fn connect(&self, url: &str) -> Result<Grpc<Channel>, Failure> {
@@ -248,6 +321,9 @@ pub struct EtcdStatus {
     /// The active alarms, and an entry if there is no leader.
     #[prost(string, repeated, tag = "8")]
     pub errors: Vec<String>,
+    /// 0 before etcd 3.6, and in early releases of 3.6 if the quota is the default.
+    #[prost(int64, tag = "12")]
+    pub quota_bytes: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]

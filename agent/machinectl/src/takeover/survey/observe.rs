@@ -1,7 +1,6 @@
 //! Observes the cluster that is taken over through its API servers, and changes nothing.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Method;
@@ -19,15 +18,15 @@ use machine_plan::render::API_SERVER_PORT;
 use serde_json::Value;
 
 use super::pods::add_pod_facts;
-use super::{core_dns, image, observe_etcd};
+use super::{add_ons, api_clients, finish, image, observe_etcd};
 use crate::client::session::Session;
 use crate::client::target::Target;
 use crate::cluster_file::ClusterFile;
 use crate::failure::{Failure, FailureKind};
+use crate::takeover::inventory::kept_worker;
 use crate::takeover::live::{self, KubeClient, VERIFIED_ANNOTATION};
 
 const CONCURRENT_NODES: usize = 8;
-const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// During a takeover, adds the running cluster to the survey. The Nodes and the etcd members are
 /// then known even if no agent can list them. At the end of a takeover, examines the old CoreDNS.
@@ -41,9 +40,7 @@ pub(crate) async fn extend_survey(
 ) {
     let Some(settings) = settings else {
         if survey.has_machine_in_takeover() {
-            let losses = Box::pin(core_dns::find_losses(file)).await;
-            survey.core_dns_losses =
-                losses.map_err(|failure| file.definition.scrub(failure.message));
+            Box::pin(finish::observe(file, survey)).await;
         }
         return;
     };
@@ -80,10 +77,12 @@ async fn observe(
         let (name, mut node) = (name_of(object), parse_node(object));
         // A new Node may not have reported its OS yet.
         node.is_old = !node.summary.runs_machined && !survey.is_configured(name);
+        let mut containers = Vec::new();
         if node.is_old {
             let pods = kube.pods_on(name).await?;
             node.local = LocalData::find(name, &objects, &volumes, &pods);
             add_pod_facts(&mut node, &pods);
+            containers = add_ons::client_containers(&node, &pods);
             node.summary.control_plane |= node.flags.contains_key("kube-apiserver");
         }
         if node.summary.control_plane {
@@ -99,12 +98,13 @@ async fn observe(
             server.lacks_endpoint_name =
                 Box::pin(lacks_endpoint_name(&kube, &server.url, endpoint)).await?;
         }
-        Ok::<_, Failure>(node)
+        Ok::<_, Failure>((node, containers))
     });
-    let nodes: Vec<LiveNode> = stream::iter(pending)
+    let (nodes, containers): (Vec<LiveNode>, Vec<Vec<_>>) = stream::iter(pending)
         .buffered(CONCURRENT_NODES)
         .try_collect()
         .await?;
+    let containers: Vec<_> = containers.into_iter().flatten().collect();
     let endpoint_error = kube.at(&endpoint.url())?.get("/version").await.err();
     let front_proxy = config_map_value(
         &kube,
@@ -116,15 +116,15 @@ async fn observe(
     let kubeadm = serde_saphyr::from_str::<Value>(&kubeadm).unwrap_or_default();
     let etcd = Box::pin(observe_etcd::observe(file, settings, survey, &nodes)).await;
     Ok(LiveCluster {
-        nodes,
         etcd: etcd.map_err(Into::into),
-        endpoint_addresses: resolve(endpoint).await,
+        endpoint_addresses: api_clients::resolve(endpoint.host()).await,
         endpoint_error: endpoint_error.map(Into::into),
-        kube_proxy_server: Box::pin(kube_proxy_server(&kube)).await?,
+        clients: Box::pin(api_clients::observe(&kube, &nodes, &containers, &kubeadm)).await?,
         front_proxy_fingerprints: TrustBundle::from_pem([front_proxy.as_str()]).fingerprints(),
         dns_domain: kubeadm["networking"]["dnsDomain"]
             .as_str()
             .map(str::to_owned),
+        nodes,
     })
 }
 
@@ -148,12 +148,17 @@ pub(in crate::takeover) fn parse_node(object: &Value) -> LiveNode {
                 .any(|condition| condition["type"] == "Ready" && condition["status"] == "True"),
             control_plane: metadata["labels"]["node-role.kubernetes.io/control-plane"].is_string(),
             runs_machined: is_machined_node(object),
+            is_kept: kept_worker(object).is_some(),
             reset_operation: text(&metadata["annotations"]["machined/reset"]).to_owned(),
         },
         uid: text(&metadata["uid"]).to_owned(),
         addresses: node_addresses(object),
         has_provider_id: !text(&object["spec"]["providerID"]).is_empty(),
-        is_from_cluster_api: metadata["annotations"]["cluster.x-k8s.io/machine"].is_string(),
+        metadata_keys: ["labels", "annotations"]
+            .into_iter()
+            .filter_map(|field| metadata[field].as_object())
+            .flat_map(|entries| entries.keys().cloned())
+            .collect(),
         runs_windows: object["status"]["nodeInfo"]["operatingSystem"] == "windows",
         is_verified: metadata["annotations"][VERIFIED_ANNOTATION].is_string(),
         ..LiveNode::default()
@@ -199,33 +204,8 @@ pub(in crate::takeover) async fn query_api_server(
     })
 }
 
-async fn kube_proxy_server(kube: &KubeClient) -> Result<Option<String>, Failure> {
-    // Operators who replace kube-proxy often leave its ConfigMap behind.
-    let path = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
-    if kube.get(path).await?.is_none() {
-        return Ok(None);
-    }
-    let kubeconfig = config_map_value(kube, "kube-proxy", "kubeconfig.conf").await?;
-    let kubeconfig = serde_saphyr::from_str::<Value>(&kubeconfig).unwrap_or_default();
-    Ok(kubeconfig["clusters"][0]["cluster"]["server"]
-        .as_str()
-        .map(str::to_owned))
-}
-
 /// Returns an empty string if the ConfigMap in `kube-system` or its key does not exist.
 async fn config_map_value(kube: &KubeClient, name: &str, key: &str) -> Result<String, Failure> {
-    let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
-    let object = kube.get(&path).await?.unwrap_or_default();
+    let object = api_clients::config_map(kube, "kube-system", name).await?;
     Ok(text(&object["data"][key]).to_owned())
-}
-
-async fn resolve(endpoint: &Endpoint) -> Vec<IpAddr> {
-    if let Some(ip) = endpoint.ip() {
-        return vec![ip];
-    }
-    let lookup = tokio::net::lookup_host((endpoint.host(), endpoint.port()));
-    match tokio::time::timeout(DNS_TIMEOUT, lookup).await {
-        Ok(Ok(addresses)) => addresses.map(|address| address.ip()).collect(),
-        _ => Vec::new(),
-    }
 }

@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 
 use machine_cluster::kube_objects::{control_plane_component, items, pod_flags, text};
-use machine_cluster::survey::takeover::LiveNode;
-use serde_json::Value;
+use machine_cluster::survey::takeover::{HostPath, LiveNode};
+use serde_json::{Value, json};
 
 pub(super) fn add_pod_facts(node: &mut LiveNode, pods: &[Value]) {
     node.needs_flannel_plugin = pods.iter().any(needs_flannel_plugin);
     node.pod_addresses = pods.iter().flat_map(own_addresses).collect();
-    node.created_host_paths = pods.iter().flat_map(created_host_paths).collect();
+    node.host_paths = pods.iter().flat_map(daemon_set_host_paths).collect();
     for pod in pods {
         match control_plane_component(pod) {
             Some("etcd") => node.flags.insert("etcd", etcd_flags(pod)),
@@ -33,7 +33,7 @@ fn own_addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
         .filter_map(|entry| text(&entry["ip"]).parse().ok())
 }
 
-fn created_host_paths(pod: &Value) -> Vec<(String, String)> {
+fn daemon_set_host_paths(pod: &Value) -> Vec<HostPath> {
     let metadata = &pod["metadata"];
     let mut owners = items(&metadata["ownerReferences"]);
     let Some(owner) = owners.find(|owner| owner["kind"] == "DaemonSet") else {
@@ -42,17 +42,18 @@ fn created_host_paths(pod: &Value) -> Vec<(String, String)> {
     let name = format!("{}/{}", text(&metadata["namespace"]), text(&owner["name"]));
     items(&pod["spec"]["volumes"])
         .map(|volume| &volume["hostPath"])
-        .filter(|path| text(&path["type"]).ends_with("OrCreate"))
-        .map(|path| (name.clone(), text(&path["path"]).to_owned()))
+        .filter(|volume| volume.is_object())
+        .map(|volume| HostPath {
+            daemon_set: name.clone(),
+            path: text(&volume["path"]).to_owned(),
+            kind: text(&volume["type"]).to_owned(),
+        })
         .collect()
 }
 
-/// etcd also reads each flag from a variable, and accepts flags with one dash.
+/// etcd also reads each flag from a variable.
 fn etcd_flags(pod: &Value) -> Vec<(String, String)> {
-    let mut pod = pod.clone();
-    let Some(container) = pod.pointer_mut("/spec/containers/0") else {
-        return Vec::new();
-    };
+    let container = &pod["spec"]["containers"][0];
     let variables = items(&container["env"]).filter_map(|variable| {
         let name = text(&variable["name"]).strip_prefix("ETCD_")?;
         let value = variable["value"]
@@ -60,24 +61,30 @@ fn etcd_flags(pod: &Value) -> Vec<(String, String)> {
             .filter(|value| !value.is_empty())?;
         Some((name.to_lowercase().replace('_', "-"), value.to_owned()))
     });
-    let mut flags: Vec<_> = variables.collect();
-    for field in ["command", "args"] {
-        let words = container.get_mut(field).and_then(Value::as_array_mut);
-        for word in words.into_iter().flatten() {
-            let rest = text(word).strip_prefix('-').unwrap_or_default();
-            if rest.starts_with(char::is_alphabetic) {
-                *word = format!("--{rest}").into();
-            }
-        }
-    }
-    flags.extend(pod_flags(&pod));
-    flags
+    let words = items(&container["command"]).chain(items(&container["args"]));
+    variables
+        .chain(parse_etcd_command(words.map(text)))
+        .collect()
+}
+
+/// etcd accepts flags with one dash, and a pod may start etcd from a shell script.
+pub(super) fn parse_etcd_command<'a>(
+    words: impl Iterator<Item = &'a str>,
+) -> Vec<(String, String)> {
+    let with_two_dashes = |word: &str| match word.strip_prefix('-') {
+        Some(rest) if rest.starts_with(char::is_alphabetic) => format!("--{rest}"),
+        _ => word.to_owned(),
+    };
+    let words: Vec<_> = words
+        .flat_map(str::split_whitespace)
+        .filter(|word| *word != "\\")
+        .map(with_two_dashes)
+        .collect();
+    pod_flags(&json!({ "spec": { "containers": [{ "command": words }] } }))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn facts(pod: Value) -> LiveNode {
@@ -106,6 +113,7 @@ mod tests {
             json!({ "name": "etcd-a", "namespace": "kube-system", "annotations": annotations });
         for container in [
             json!({ "command": ["etcd", "--force-new-cluster", "--name=a"] }),
+            json!({ "command": ["sh", "-c", "exec etcd --force-new-cluster \\\n --name a"] }),
             json!({ "args": ["-force-new-cluster=true"] }),
             json!({ "env": [{ "name": "ETCD_FORCE_NEW_CLUSTER", "value": "true" }] }),
         ] {
@@ -133,16 +141,19 @@ mod tests {
     }
 
     #[test]
-    fn only_daemon_sets_report_the_host_paths_that_they_create() {
-        let volumes = ["Directory", "FileOrCreate"]
-            .map(|kind| json!({ "hostPath": { "path": kind, "type": kind } }));
+    fn only_daemon_sets_report_their_host_paths() {
+        let volumes = json!([{ "hostPath": { "path": "/c", "type": "File" } }, { "emptyDir": {} }]);
         let paths = |kind: &str| {
             let metadata =
                 json!({ "namespace": "a", "ownerReferences": [{ "kind": kind, "name": "b" }] });
-            facts(json!({ "metadata": metadata, "spec": { "volumes": volumes } }))
-                .created_host_paths
+            facts(json!({ "metadata": metadata, "spec": { "volumes": volumes } })).host_paths
         };
-        assert_eq!(paths("DaemonSet"), [("a/b".into(), "FileOrCreate".into())]);
+        let expected = HostPath {
+            daemon_set: "a/b".to_owned(),
+            path: "/c".to_owned(),
+            kind: "File".to_owned(),
+        };
+        assert_eq!(paths("DaemonSet"), [expected]);
         assert_eq!(paths("ReplicaSet"), []);
     }
 }

@@ -17,10 +17,7 @@ pub(super) async fn find_key_mismatch(
     config: &MachineConfig,
     rules: &EncryptionRules,
 ) -> Result<Option<KeyMismatch>, Failure> {
-    let mut args = config.api_server().extra_args.iter();
-    let prefix = args
-        .rfind(|arg| arg.name == "etcd-prefix")
-        .map_or("registry", |arg| arg.value.trim_matches('/'));
+    let prefix = api_prefix(config);
     let mut sample = Vec::new();
     for resource in ["secrets", "configmaps"] {
         let directory = format!("/{prefix}/{resource}");
@@ -35,6 +32,13 @@ pub(super) async fn find_key_mismatch(
         entry.value.zeroize();
     }
     Ok(mismatch)
+}
+
+/// Returns the API servers' directory in etcd, without leading and trailing slashes.
+pub(super) fn api_prefix(config: &MachineConfig) -> &str {
+    let mut args = config.api_server().extra_args.iter();
+    args.rfind(|arg| arg.name == "etcd-prefix")
+        .map_or("registry", |arg| arg.value.trim_matches('/'))
 }
 
 fn evaluate(

@@ -1,56 +1,87 @@
 //! Warns about pods, Nodes and controllers that may not work with the new machines.
 //! The survey cannot prove a failure, or cannot see the remedy, so these findings block nothing.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use machine_plan::render::KEEP_WORKER_LABEL;
 
-use super::TakeoverSurvey;
+use super::{TakeoverSurvey, short_list};
 
-/// Kubernetes' default directory for FlexVolume drivers. The OS image links it to a writable directory.
-const FLEX_VOLUME_DIR: &str = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec";
+/// The controllers that undo a takeover's changes. Each has the prefix of a label or an annotation
+/// that it sets on Nodes, and the warning that follows the Nodes' names.
+const MANAGERS: [(&str, &str, &str); 7] = [
+    (
+        "cluster.x-k8s.io/machine",
+        "Cluster API",
+        "would remove the new etcd members; set spec.paused on the Cluster object before a \
+         machine joins, and never resume the Cluster",
+    ),
+    (
+        "kops.k8s.io/instancegroup",
+        "kOps",
+        "replaces retired machines and manages etcd's members itself; a takeover of a kOps \
+         cluster is not supported",
+    ),
+    (
+        "rke.cattle.io/machine",
+        "Rancher",
+        "may replace retired machines and change etcd's members; detach the cluster from \
+         Rancher's provisioning before a machine joins",
+    ),
+    (
+        "machine-controller/owned-by",
+        "Kubermatic's machine-controller",
+        "would replace retired machines; scale their MachineDeployments down as you retire them",
+    ),
+    (
+        "worker.gardener.cloud/pool",
+        "Gardener",
+        "would replace retired machines; shrink their worker pools as you retire them",
+    ),
+    (
+        "karpenter.sh/nodepool",
+        "Karpenter",
+        "would start more machines with the old OS; set the limits of its NodePools to zero \
+         before you retire a machine",
+    ),
+    (
+        "plan.upgrade.cattle.io/",
+        "system-upgrade-controller",
+        "may drain new Nodes and run its upgrade jobs there; delete its Plans, or exclude the \
+         new Nodes from them",
+    ),
+];
 
 pub(super) fn warnings(takeover: &TakeoverSurvey) -> Vec<String> {
-    let mut found = host_path_warnings(takeover);
+    let mut found = manager_warnings(takeover);
     found.extend(pod_subnet_warning(takeover));
     found.extend(kubelet_certificate_warning(takeover));
-    if takeover.old_nodes().any(|node| node.is_from_cluster_api) {
-        found.push(
-            "Cluster API manages the old machines, and would remove the new etcd members; set \
-             spec.paused on the Cluster object before a machine joins, and never resume the Cluster"
-                .to_owned(),
-        );
-    }
-    for node in takeover.old_nodes().filter(|node| node.runs_windows) {
+    for node in takeover
+        .old_nodes()
+        .filter(|node| node.runs_windows && !node.summary.is_kept)
+    {
         found.push(format!(
-            "{} runs Windows, so no machined machine can replace it; the takeover cannot finish \
-             while this Node exists",
+            "{0} runs Windows, so no machined machine can replace it; to finish the takeover with \
+             this Node, run: kubectl label node {0} {KEEP_WORKER_LABEL}=true",
             node.summary.name
         ));
     }
     found
 }
 
-fn host_path_warnings(takeover: &TakeoverSurvey) -> Vec<String> {
-    let paths: BTreeSet<_> = takeover
-        .old_nodes()
-        .flat_map(|node| &node.created_host_paths)
-        .collect();
-    let warning = |(daemon_set, path): &(String, String)| {
-        let is_below = |directory: &str| Path::new(path).starts_with(directory);
-        let consequence = if is_below(FLEX_VOLUME_DIR) {
-            "which new machines link to /var/lib/kubelet/volumeplugins; an OS image without that \
-             link needs flexVolumePath: None for Calico's operator"
-        } else if is_below("/usr") && !is_below("/usr/lib/modules") {
-            "but /usr is read-only on new machines, so the pods cannot start there unless the OS \
-             image has that path; move the path below /var or /opt"
-        } else {
-            return None;
-        };
-        Some(format!(
-            "the DaemonSet {daemon_set} creates the host path {path}, {consequence}"
-        ))
+fn manager_warnings(takeover: &TakeoverSurvey) -> Vec<String> {
+    let warning = |(prefix, manager, consequence): (&str, &str, &str)| {
+        let names: Vec<_> = takeover
+            .old_nodes()
+            .filter(|node| node.metadata_keys.iter().any(|key| key.starts_with(prefix)))
+            .map(|node| &node.summary.name)
+            .collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "{manager} manages {}, and {consequence}",
+                short_list(&names)
+            )
+        })
     };
-    paths.into_iter().filter_map(warning).collect()
+    MANAGERS.into_iter().filter_map(warning).collect()
 }
 
 /// Some pod networks, such as Cilium, ignore the controller manager's `--cluster-cidr`.

@@ -2,12 +2,11 @@
 
 use std::net::IpAddr;
 
-use super::machines::old_machine_of;
+use super::machines::{old_machine_of, peer_host};
 use super::settings::REIMPORT_HINT;
 use super::{Blocker, BlockerKind, Survey, TakeoverSurvey, blocker};
 use crate::survey::EtcdMember;
 use crate::survey::takeover::{QueryError, QueryErrorKind};
-use crate::urls::host_of;
 
 pub(super) fn check(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Blocker> {
     let live = match &takeover.live {
@@ -44,7 +43,7 @@ pub(super) fn check(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Blocker> 
             ),
         ));
     }
-    let has_ip = |url: &String| host_of(url).is_some_and(|host| host.parse::<IpAddr>().is_ok());
+    let has_ip = |url: &String| peer_host(url).is_some_and(|host| host.parse::<IpAddr>().is_ok());
     for member in &etcd.members {
         if takeover.settings.has_stacked_etcd() && !member.peer_urls.iter().any(has_ip) {
             found.push(blocker(

@@ -5,14 +5,13 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use machine_config::{Endpoint, MachineConfig};
-use machine_plan::render::{API_SERVER_PORT, LOAD_BALANCER_PORT};
+use machine_config::MachineConfig;
+use machine_plan::render::API_SERVER_PORT;
 
+use super::addresses::{is_loopback, old_machine_at};
 use super::{Blocker, BlockerKind, TakeoverSurvey, blocker, security};
 use crate::kube_objects::minor_version;
-use crate::survey::takeover::{
-    ApiServer, KeyMismatch, LiveCluster, LiveNode, QueryErrorKind, TakeoverSettings,
-};
+use crate::survey::takeover::{ApiServer, KeyMismatch, LiveCluster, LiveNode, TakeoverSettings};
 use crate::urls::host_of;
 
 pub(super) const REIMPORT_HINT: &str =
@@ -20,10 +19,6 @@ pub(super) const REIMPORT_HINT: &str =
 
 const CLOUD_PROVIDER_HINT: &str =
     "set machine.cloudProvider to external for all new machines before they join";
-
-const MOVE_ENDPOINT_HINT: &str = "add a load balancer or a virtual IP to the old API servers' \
-     certificates, then move the kubelets, kube-proxy, the pod network and kubeconfigs to that \
-     address, and set cluster.controlPlaneEndpoint to it";
 
 pub(super) const API_SERVER: &str = "kube-apiserver";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
@@ -34,9 +29,6 @@ pub(super) fn check(takeover: &TakeoverSurvey) -> Vec<Blocker> {
     let mut found = check_new_machines(takeover);
     if let Ok(live) = &takeover.live {
         found.extend(check_cluster(settings, live));
-        found.extend(check_endpoint(takeover, live));
-        found.extend(check_kube_proxy(takeover, live));
-        found.extend(check_virtual_ip_port(&settings.config, live));
     }
     found.extend(check_stored_data(takeover));
     let mut seen = BTreeSet::new();
@@ -102,16 +94,6 @@ pub(super) fn warnings(takeover: &TakeoverSurvey) -> Vec<String> {
         found.push(format!(
             "the old Nodes have provider IDs; if a cloud controller manager runs, \
              {CLOUD_PROVIDER_HINT}"
-        ));
-    }
-    if let Ok(LiveCluster {
-        endpoint_error: Some(failure),
-        ..
-    }) = &takeover.live
-    {
-        found.push(format!(
-            "this workstation cannot use cluster.controlPlaneEndpoint, which new machines need: {}",
-            failure.message
         ));
     }
     found
@@ -197,46 +179,6 @@ fn check_cluster(settings: &TakeoverSettings, live: &LiveCluster) -> Vec<Blocker
     found
 }
 
-fn check_endpoint(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Blocker> {
-    let settings = &takeover.settings;
-    let endpoint = settings.config.control_plane_endpoint();
-    if endpoint.host() == "localhost" || endpoint.ip().is_some_and(|ip| ip.is_loopback()) {
-        return Some(blocker(
-            BlockerKind::TakeoverEndpoint,
-            format!(
-                "the endpoint {endpoint} is on loopback, so new machines cannot reach the cluster through it"
-            ),
-            MOVE_ENDPOINT_HINT,
-        ));
-    }
-    let owner = takeover
-        .old_nodes()
-        .filter_map(|node| settings.section.machine(&node.summary.name))
-        .find(|old| old.name == endpoint.host() || live.endpoint_addresses.contains(&old.address));
-    if let Some(old) = owner {
-        return Some(blocker(
-            BlockerKind::TakeoverEndpoint,
-            format!(
-                "the endpoint {endpoint} is the own address of {}, and stops working when that machine is retired",
-                old.name
-            ),
-            MOVE_ENDPOINT_HINT,
-        ));
-    }
-    let failure = live
-        .endpoint_error
-        .as_ref()
-        .filter(|failure| failure.kind == QueryErrorKind::NotPermitted)?;
-    Some(blocker(
-        BlockerKind::TakeoverEndpoint,
-        format!(
-            "the endpoint {endpoint} does not lead to this cluster: {}",
-            failure.message
-        ),
-        "set cluster.controlPlaneEndpoint to the address that the old kubelets use",
-    ))
-}
-
 /// Finds a static pod that may announce the endpoint's address, although no new machine would.
 fn check_address_holder(settings: &TakeoverSettings, node: &LiveNode) -> Option<Blocker> {
     if !node.summary.control_plane || settings.config.virtual_ip().is_some() {
@@ -258,80 +200,15 @@ fn check_address_holder(settings: &TakeoverSettings, node: &LiveNode) -> Option<
     ))
 }
 
-/// Whether a URL is on loopback or on an old machine, and therefore does not outlast the takeover.
-fn depends_on_old_machine(takeover: &TakeoverSurvey, url: &str) -> bool {
-    let Some(host) = host_of(url) else {
-        return false;
-    };
-    let ip = host.parse::<IpAddr>().ok();
-    host == "localhost"
-        || ip.is_some_and(|ip| ip.is_loopback())
-        || takeover
-            .old_nodes()
-            .filter_map(|node| takeover.settings.section.machine(&node.summary.name))
-            .any(|old| old.name == host || Some(old.address) == ip)
-}
-
-/// The old kube-proxy also runs on the new machines. Kubespray points it at a proxy on loopback.
-fn check_kube_proxy(takeover: &TakeoverSurvey, live: &LiveCluster) -> Option<Blocker> {
-    let (server, config) = (
-        live.kube_proxy_server.as_deref()?,
-        &takeover.settings.config,
-    );
-    let uses_node_load_balancer =
-        config.has_node_load_balancer() && server.ends_with(&format!(":{LOAD_BALANCER_PORT}"));
-    if uses_node_load_balancer || !depends_on_old_machine(takeover, server) {
-        return None;
-    }
-    Some(blocker(
-        BlockerKind::TakeoverEndpoint,
-        format!(
-            "kube-proxy reaches the Kubernetes API at {server}, which depends on the old machines"
-        ),
-        "set the server in the ConfigMap kube-system/kube-proxy to a load balancer or a virtual \
-         IP, and restart kube-proxy; do the same for the old kubelets and the pod network",
-    ))
-}
-
-/// With keepalived, clients often use an HAProxy on another port, which no new machine runs.
-fn check_virtual_ip_port(config: &MachineConfig, live: &LiveCluster) -> Option<Blocker> {
-    let virtual_ip = config.virtual_ip()?.address;
-    let endpoint = config.control_plane_endpoint();
-    let resolved = &live.endpoint_addresses;
-    let endpoint_is_virtual = resolved.is_empty() || resolved.contains(&virtual_ip);
-    let uses_other_port = |server: &Endpoint| {
-        let is_virtual = server.ip() == Some(virtual_ip)
-            || (endpoint_is_virtual && server.host() == endpoint.host());
-        is_virtual && server.port() != API_SERVER_PORT
-    };
-    let (client, port) = if uses_other_port(endpoint) {
-        ("cluster.controlPlaneEndpoint", endpoint.port())
-    } else {
-        let url = live.kube_proxy_server.as_deref()?;
-        let authority = url.trim_start_matches("https://").trim_end_matches('/');
-        let server = authority.parse::<Endpoint>().ok().filter(uses_other_port)?;
-        ("kube-proxy", server.port())
-    };
-    Some(blocker(
-        BlockerKind::TakeoverEndpoint,
-        format!(
-            "{client} uses port {port} of the virtual IP, but new control planes serve only port {API_SERVER_PORT}"
-        ),
-        format!(
-            "change the port to {API_SERVER_PORT} in the old kubelets' kubeconfigs, the ConfigMap \
-             kube-system/kube-proxy, the pod network and cluster.controlPlaneEndpoint, and \
-             restart these clients"
-        ),
-    ))
-}
-
 fn check_etcd_overrides(takeover: &TakeoverSurvey, node: &LiveNode) -> Option<Blocker> {
     let overrides = node
         .flag_values(API_SERVER, "etcd-servers-overrides")
         .join(",");
+    let is_on_old_machine =
+        |host: &str| is_loopback(host) || old_machine_at(takeover, host).is_some();
     let url = overrides
         .split([',', '#', ';'])
-        .find(|url| depends_on_old_machine(takeover, url))?;
+        .find(|url| host_of(url).is_some_and(|host| is_on_old_machine(&host)))?;
     Some(blocker(
         BlockerKind::TakeoverEtcd,
         format!(
@@ -380,25 +257,17 @@ fn check_api_server(settings: &TakeoverSettings, server: &ApiServer) -> Vec<Bloc
              they differ, finish their upgrade first",
         ));
     }
-    if server
-        .token_key_ids
-        .iter()
-        .any(|id| *id != settings.keys.token_key_id)
-    {
+    let (ids, keys) = (&server.token_key_ids, &settings.keys);
+    // An additional key is acceptable only if the API server also trusts the signing key.
+    let is_known = |id: &String| {
+        *id == keys.token_key_id
+            || (keys.additional_token_key_ids.contains(id) && ids.contains(&keys.token_key_id))
+    };
+    if !ids.iter().all(is_known) {
         found.push(blocker(
             BlockerKind::TakeoverKeys,
             "the API server uses a service account key that the secrets file does not have",
             format!("finish any rotation of that key, and {REIMPORT_HINT}"),
-        ));
-    }
-    if server.lacks_endpoint_name {
-        let host = settings.config.control_plane_endpoint().host();
-        found.push(blocker(
-            BlockerKind::TakeoverEndpoint,
-            format!("the API server's certificate is not valid for the endpoint {host}"),
-            "add the endpoint to apiServer.certSANs in kubeadm's ClusterConfiguration; on each old \
-             control plane, move apiserver.crt and apiserver.key away, run kubeadm init phase \
-             certs apiserver with that configuration, and restart the API server",
         ));
     }
     if server.uses_kms {
