@@ -68,6 +68,7 @@ nav:
           - operations/import-kubeadm.md
           - operations/takeover.md
           - operations/import-takeover.md
+          - operations/takeover-endpoint.md
       - Configure:
           - operations/config-patches.md
           - operations/config-rollouts.md
