@@ -14,3 +14,10 @@ pub fn host_of(url: &str) -> Option<String> {
     let host = uri.host().filter(|_| is_server)?;
     Some(host.trim_matches(['[', ']']).to_owned())
 }
+
+/// Whether the host of an HTTPS URL is `localhost` or a loopback address.
+pub fn is_on_loopback(url: &str) -> bool {
+    host_of(url).is_some_and(|host| {
+        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    })
+}

@@ -41,8 +41,9 @@ pub use credentials::ImportedCredentials;
 pub use finding::ImportFinding;
 pub use suggestions::to_valid_cluster_name;
 pub use takeover::{
-    KubeadmCopy, LiveCluster, etcd_ca_directory, import_kubeadm_client_secrets,
-    import_kubeadm_secrets, import_kubeadm_takeover, takeover_cluster_file,
+    KubeadmCopy, LiveCluster, advertised_api_server_url, etcd_ca_directory,
+    import_kubeadm_client_secrets, import_kubeadm_secrets, import_kubeadm_takeover,
+    takeover_cluster_file,
 };
 pub use talos::{import_talos, import_talos_secrets, import_talos_takeover};
 pub use validation::KUBEADM_IMPORT_OVERRIDE_FLAGS;

@@ -36,7 +36,7 @@ use crate::{ImportedConfig, InputFile};
 
 pub use etcd_placement::etcd_ca_directory;
 pub use keys::{import_kubeadm_client_secrets, import_kubeadm_secrets};
-pub use kubeadm::import_kubeadm_takeover;
+pub use kubeadm::{advertised_api_server_url, import_kubeadm_takeover};
 pub(crate) use security::explain_required_setting;
 
 const CONTROL_PLANE_KEY: &str = "node-role.kubernetes.io/control-plane";
@@ -62,7 +62,7 @@ pub struct KubeadmCopy<'a> {
 /// The facts that an import reads from the running cluster.
 #[derive(Debug, Clone, Default)]
 pub struct LiveCluster {
-    /// The API server URL in the operator's kubeconfig.
+    /// The URL of the API server that was read, which is usually the kubeconfig's.
     pub server: String,
     /// The API server's version, such as `v1.36.2`.
     pub version: String,

@@ -25,11 +25,14 @@ pub(super) fn import_etcd(
             if pod.flag("force-new-cluster").is_none() {
                 etcd_checks::check_force_new_cluster(&settings, state);
             }
+            etcd_checks::check_tls_restrictions(&settings, state);
             import_member(settings, Some(pod), copy, live, state);
         }
         (_, None, Some(file)) => {
             let settings = EtcdSettings::from_host_file(file, copy, state);
             let ca_path = api_server.flag_file("etcd-cafile").unwrap_or_default();
+            let servers = api_server.flag("etcd-servers").unwrap_or_default();
+            etcd_checks::check_same_cluster(&settings, &servers, live, state);
             etcd_checks::check_host_service(&settings, &ca_path, copy, live, state);
             import_member(settings, None, copy, live, state);
         }

@@ -33,6 +33,43 @@ pub(super) fn check_host_service(
                        members do not trust";
         refuse(origin, problem, PEER_TLS_REMEDY, state);
     }
+    check_tls_restrictions(settings, state);
+}
+
+/// Refuses the settings of another cluster's etcd. `servers` is the API server's `--etcd-servers`.
+pub(super) fn check_same_cluster(
+    settings: &EtcdSettings,
+    servers: &str,
+    live: &LiveCluster,
+    state: &mut ImportState,
+) {
+    let servers = EtcdUrl::parse_list(servers);
+    let is_known = |url: &EtcdUrl<'_>| {
+        let is_same_host = |server: &EtcdUrl<'_>| server.host.eq_ignore_ascii_case(url.host);
+        url.is_on_node(live) || servers.iter().any(is_same_host)
+    };
+    let advertised: Vec<_> = ["advertise-client-urls", "initial-advertise-peer-urls"]
+        .into_iter()
+        .filter_map(|name| settings.get(name))
+        .flat_map(|flag| EtcdUrl::parse_list(&flag.value))
+        .filter(|url| !url.is_loopback() && !["0.0.0.0", "::"].contains(&url.host))
+        .collect();
+    if let Some(first) = advertised.first()
+        && !advertised.iter().any(is_known)
+    {
+        let error = ValueError::new(format!(
+            "the settings may belong to another cluster: etcd advertises {}, which is neither a \
+             Node nor in the API server's --etcd-servers",
+            first.host
+        ));
+        let hint = "copy the file from a control plane of this cluster; if it is from there, make \
+                    etcd advertise the Node's address first";
+        state.record_error(&settings.origin, error.with_hint(hint));
+    }
+}
+
+/// Refuses the settings that reject the new machines' TLS connections.
+pub(super) fn check_tls_restrictions(settings: &EtcdSettings, state: &mut ImportState) {
     for flag in NAME_RESTRICTIONS
         .iter()
         .filter_map(|name| settings.get(name))
@@ -101,13 +138,16 @@ fn check_urls(settings: &EtcdSettings, live: &LiveCluster, state: &mut ImportSta
     }
     // etcd ignores this list after its first start, so the list may be outdated.
     if let Some((members, origin)) = urls("initial-cluster") {
-        for url in members.iter().filter(|url| !url.is_on_control_plane(live)) {
+        for url in members.iter().filter(|url| !url.is_on_node(live)) {
             let message = format!(
-                "the etcd member at {} is not on a control plane, so the takeover does not retire \
-                 that member",
+                "the etcd peer address {} belongs to no Node, so the takeover cannot retire that \
+                 member",
                 url.host
             );
-            let hint = "if etcdctl member list still shows the member, remove it first";
+            let hint = "if the member runs on a Node, add the Node's address to the member's \
+                        listen URLs and certificates, and run etcdctl member update ID \
+                        --peer-urls https://NODE_IP:2380; remove a member only if it no longer \
+                        responds";
             state.record_note(origin, &message, hint);
         }
     }

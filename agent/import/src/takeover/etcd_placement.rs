@@ -16,7 +16,7 @@ use crate::state::ImportState;
 pub(super) enum EtcdPlacement {
     /// In static pods.
     StaticPod,
-    /// As a service on the control planes, which new control planes join.
+    /// As a service on Nodes, including a control plane, which new control planes join.
     HostService { ca_key_path: String },
     /// On other machines, or as a service that new control planes cannot join.
     External,
@@ -91,19 +91,13 @@ pub(super) fn locate_etcd(
                 "new control planes cannot join the etcd on the old machines, because {}",
                 obstacle.cause
             ));
-            let hint = format!(
-                "{}; to keep etcd external, omit --etcd-dir and --etcd-config, and pass the API \
-                 server's etcd files with --file",
-                obstacle.remedy
-            );
-            state.record_error(&origin, error.with_hint(hint));
+            state.record_error(&origin, error.with_hint(obstacle.remedy));
             None
         }
         Err(obstacle) => {
             let message = format!(
-                "etcd is imported as external and without its settings, because {}. The takeover \
-                 cannot finish like this: a machine that runs a member of an external etcd cannot \
-                 be retired",
+                "etcd is imported as external and without its settings, because {}. No machine \
+                 can join while a member of an external etcd runs on an old machine",
                 obstacle.cause
             );
             let hint = format!(
@@ -136,13 +130,20 @@ fn check_servers(
         remedy: remedy.to_owned(),
         is_fatal: copy.has_etcd_dir || copy.etcd_config.is_some(),
     };
-    if let Some(url) = servers.iter().find(|url| !url.is_on_control_plane(live)) {
+    if let Some(url) = servers.iter().find(|url| !url.is_on_node(live)) {
         return Err(obstacle(
             format!(
-                "etcd runs on Nodes of the cluster, but its server {} is not a control plane",
+                "etcd runs on Nodes of the cluster, but its server {} is not a Node",
                 url.host
             ),
-            "move all etcd members to the control planes, and update --etcd-servers",
+            "move all etcd members to Nodes, and list the Nodes' addresses in --etcd-servers",
+        ));
+    }
+    // New control planes search for the first member at the old control planes' addresses.
+    if !servers.iter().any(|url| url.is_on_control_plane(live)) {
+        return Err(obstacle(
+            "etcd runs only on workers".to_owned(),
+            "move an etcd member to a control plane, and update --etcd-servers",
         ));
     }
     if let Some(url) = servers.iter().find(|url| !url.is_tls_on_client_port()) {
@@ -251,12 +252,12 @@ impl<'a> EtcdUrl<'a> {
         self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
-    pub(super) fn is_on_control_plane(&self, live: &LiveCluster) -> bool {
+    fn is_on_control_plane(&self, live: &LiveCluster) -> bool {
         let mut nodes = live.control_planes();
         self.is_loopback() || nodes.any(|node| has_name_or_address(node, self.host))
     }
 
-    fn is_on_node(&self, live: &LiveCluster) -> bool {
+    pub(super) fn is_on_node(&self, live: &LiveCluster) -> bool {
         self.is_loopback() || live.identifies_node(self.host)
     }
 }

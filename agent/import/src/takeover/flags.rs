@@ -57,6 +57,16 @@ const DEFAULTS: &[(ComponentKind, &str, &str)] = &[
     (Etcd, "watch-progress-notify-interval", "5s"),
 ];
 
+/// etcd's own defaults, which installers such as Kubespray set explicitly.
+const ETCD_DEFAULTS: [(&str, &str); 2] = [("max-snapshots", "5"), ("max-wals", "5")];
+
+/// A pod has neither a service's journal socket nor its log files, and etcd exits without them.
+const HOST_LOG_FLAGS: [&str; 3] = [
+    "log-outputs",
+    "enable-log-rotation",
+    "log-rotation-config-json",
+];
+
 /// The directories of CA certificates that kubeadm mounts if the host has them.
 const HOST_CA_DIRS: [&str; 4] = [
     "/etc/ca-certificates",
@@ -103,6 +113,23 @@ pub(super) fn import_etcd_flags(
     let volumes = pod.map(|pod| extra_volumes(pod, &flags));
     // These flags apply only to the first start of the old members, and may contain a password.
     flags.retain(|flag| !flag.name.starts_with("discovery"));
+    for (name, default) in ETCD_DEFAULTS {
+        let last = flags.iter().rfind(|flag| flag.name == name);
+        if last.is_some_and(|flag| flag.value == default) {
+            flags.retain(|flag| flag.name != name);
+        }
+    }
+    flags.retain(|flag| {
+        let is_host_log = pod.is_none() && HOST_LOG_FLAGS.contains(&flag.name.as_str());
+        if is_host_log {
+            state.record_skipped(
+                &flag.item.origin,
+                "etcd on new machines logs to standard error",
+                "read the log with machinectl logs etcd",
+            );
+        }
+        !is_host_log
+    });
     let flags = portable_flags(Etcd, flags, live, state);
     args::import_args_and_volumes(flags, volumes, Etcd, &[], &to, state);
     if let Some(pod) = pod {

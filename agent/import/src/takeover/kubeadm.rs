@@ -1,7 +1,7 @@
 //! Imports the settings of a running kubeadm cluster. Flags come from the static pod manifests,
 //! because operators often edit those without updating the ConfigMap `kubeadm-config`.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use machine_config::syntax::YamlValue;
@@ -15,7 +15,10 @@ use crate::input::{InputValue, ValueOrigin};
 use crate::state::ImportState;
 use crate::subnets::{POD_SUBNET_PATH, SERVICE_SUBNET_PATH};
 use crate::validation::KUBEADM_REQUIREMENTS;
-use crate::{ImportError, ImportOptions, ImportedConfig, InputFile, apply_options, kubelet, proxy};
+use crate::{
+    ImportError, ImportOptions, ImportedConfig, InputFile, apply_options, is_loopback_endpoint,
+    kubelet, proxy,
+};
 
 const DNS_DOMAIN_PATH: [&str; 3] = ["cluster", "networking", "dnsDomain"];
 const KUBESPRAY_KUBELET_CONFIG: &str = "/etc/kubernetes/kubelet-config.yaml";
@@ -86,6 +89,15 @@ pub fn import_kubeadm_takeover(
     }
     import_live_cluster("kubeadm", live, &mut state);
     state.finish(&KUBEADM_REQUIREMENTS)
+}
+
+/// Returns the URL of the API server in a control plane's manifests, from its `--advertise-address`.
+pub fn advertised_api_server_url(manifests: &[InputFile]) -> Option<String> {
+    let pod = ControlPlanePods::parse(manifests, &mut ImportState::default())?.api_server;
+    let ip: IpAddr = pod.flag("advertise-address")?.parse().ok()?;
+    let port = pod.flag("secure-port").and_then(|port| port.parse().ok());
+    let address = SocketAddr::new(ip, port.unwrap_or(Endpoint::DEFAULT_KUBERNETES_API_PORT));
+    (!ip.is_unspecified()).then(|| format!("https://{address}"))
 }
 
 /// Kubespray's kubelets read this file instead of the ConfigMap `kubelet-config`.
@@ -191,8 +203,10 @@ fn import_endpoint(
                 let origin = ValueOrigin::Flag("--kubeconfig");
                 state.record_note(
                     &origin,
-                    "the cluster has no controlPlaneEndpoint, so the kubeconfig's server is \
-                     imported as the endpoint",
+                    &format!(
+                        "the cluster has no controlPlaneEndpoint, so the server {host} is imported \
+                         as the endpoint"
+                    ),
                     "the endpoint must outlive the old machines; pass --endpoint to use another \
                      address",
                 );
@@ -200,6 +214,17 @@ fn import_endpoint(
             }
         },
     );
+    if let Some((text, origin)) = state.endpoint.clone()
+        && text
+            .parse()
+            .is_ok_and(|endpoint| is_loopback_endpoint(&endpoint))
+    {
+        state.record_note(
+            &origin,
+            &format!("the endpoint {text} is on loopback, so new machines cannot join through it"),
+            "pass --endpoint with a load balancer or a virtual IP",
+        );
+    }
 }
 
 /// Imports the address that a kube-vip or keepalived pod holds, and reports all other static pods.

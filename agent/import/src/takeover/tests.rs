@@ -256,6 +256,30 @@ fn missing_api_server_file_fails_the_import() {
 }
 
 #[test]
+fn manifest_supplies_the_url_of_its_api_server() {
+    let mut old = OldCluster::new("1.36.8");
+    let url = |old: &OldCluster| advertised_api_server_url(&old.manifests);
+    assert_eq!(url(&old).unwrap(), "https://192.0.2.10:6443");
+    old.add_api_server_flags(&["--advertise-address=2001:db8::1", "--secure-port=8443"]);
+    assert_eq!(url(&old).unwrap(), "https://[2001:db8::1]:8443");
+    old.add_api_server_flags(&["--advertise-address=0.0.0.0"]);
+    assert_eq!(url(&old), None);
+}
+
+#[test]
+fn endpoint_on_loopback_is_reported() {
+    let mut old = OldCluster::new("1.36.8");
+    let has_note =
+        |old: &OldCluster| format!("{:?}", old.import().unwrap().notes).contains("on loopback");
+    assert!(!has_note(&old));
+    old.live
+        .documents
+        .retain(|document| document.name != "ClusterConfiguration");
+    old.live.server = "https://127.0.0.1:6443".to_owned();
+    assert!(has_note(&old));
+}
+
+#[test]
 fn node_must_report_an_address_of_its_own() {
     let mut old = OldCluster::new("1.36.8");
     old.options.virtual_ip = Some("192.0.2.11".to_owned());

@@ -3,6 +3,7 @@
 pub(crate) mod agent;
 pub(crate) mod options;
 pub(crate) mod plan;
+mod virtual_ip;
 mod workloads;
 
 use std::io::IsTerminal;
@@ -191,9 +192,25 @@ impl Retirement<'_> {
         // A provisioner may create a volume while the command waits for a gate or for the operator.
         let local = Box::pin(local_data(&kube, &self.args.name)).await?;
         let agent = RetiringAgent::connect(self.cluster, &targets, &self.args.name).await?;
-        let step =
-            self.goal
-                .next_step(&inventory, &agent.probe, &local.volumes, &self.completed)?;
+        let RetireGoal {
+            machine, takeover, ..
+        } = self.goal;
+        let holds_virtual_ip = match self.cluster.config.virtual_ip() {
+            Some(ip) if self.goal.may_strand_virtual_ip(&agent.probe) => {
+                Box::pin(virtual_ip::is_held_by(
+                    machine, ip.address, takeover, &inventory, &kube,
+                ))
+                .await
+            }
+            _ => false,
+        };
+        let step = self.goal.next_step(
+            &inventory,
+            &agent.probe,
+            &local.volumes,
+            holds_virtual_ip,
+            &self.completed,
+        )?;
         Ok(Some(PlannedStep {
             step,
             in_service: self.goal.is_in_service(&inventory, &agent.probe),

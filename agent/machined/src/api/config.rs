@@ -8,8 +8,9 @@ mod takeover;
 
 use machine_plan::reconcile::config_change::{
     check_disk_layout, check_encryption_and_signing_keys, check_kubernetes_version,
-    check_no_etcd_downgrade, check_recovery_key_change, check_revocations_are_kept, check_same_cas,
-    check_same_recovery_key, check_same_role_and_cluster,
+    check_no_etcd_downgrade, check_no_token_key_is_restored, check_recovery_key_change,
+    check_revocations_are_kept, check_same_cas, check_same_recovery_key,
+    check_same_role_and_cluster,
 };
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -416,6 +417,8 @@ pub(super) fn rollback_config(
         check_same_recovery_key(&current.bundle, &old.bundle)
             .map_err(convert::config_conflict_status)?;
         check_revocations_are_kept(&current.bundle.config, &old.bundle.config)
+            .map_err(convert::config_conflict_status)?;
+        check_no_token_key_is_restored(&current.bundle, &old.bundle)
             .map_err(convert::config_conflict_status)?;
         check_no_etcd_downgrade(&current.bundle, &old.bundle, false)
             .map_err(convert::config_conflict_status)?;

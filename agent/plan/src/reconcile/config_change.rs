@@ -216,6 +216,28 @@ pub fn check_revocations_are_kept(
     }
 }
 
+/// Refuses a config rollback that would trust a service account key which the operator has removed.
+pub fn check_no_token_key_is_restored(
+    active: &ConfigBundle,
+    earlier: &ConfigBundle,
+) -> Result<(), ConfigConflict> {
+    let [active, earlier] =
+        [active, earlier].map(|bundle| bundle.secrets.as_ref()?.service_account.as_ref());
+    let trusted = active
+        .map(|pair| pair.verification_keys())
+        .unwrap_or_default();
+    let mut keys = earlier.iter().flat_map(|pair| &pair.additional_public_keys);
+    if keys.all(|key| trusted.contains(key.trim())) {
+        return Ok(());
+    }
+    Err(conflict(
+        "serviceAccount.additionalPublicKeys",
+        "the rollback would accept tokens from a removed service account key again".to_owned(),
+        "print the earlier generation with machinectl config get, and apply it without its \
+         ClusterSecrets document",
+    ))
+}
+
 /// Refuses an etcd downgrade, because etcd cannot open data written by a newer version. Also
 /// refuses an upgrade in try mode, because its rollback would be a downgrade.
 pub fn check_no_etcd_downgrade(

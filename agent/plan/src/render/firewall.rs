@@ -252,10 +252,9 @@ fn write_masquerade_chain(text: &mut String, config: &MachineConfig) {
 /// still filters all other ports of the addresses on `kube-ipvs0`.
 const PRIORITY_AFTER_IPVS: &str = "110";
 
-fn uses_ipvs(config: &MachineConfig) -> bool {
-    config.role().is_kubernetes_node()
-        && config.kube_proxy().enabled
-        && config.kube_proxy().mode == ProxyMode::Ipvs
+/// Ignores `cluster.proxy.enabled`, because the operator may run a kube-proxy of their own.
+pub(super) fn uses_ipvs(config: &MachineConfig) -> bool {
+    config.role().is_kubernetes_node() && config.kube_proxy().mode == ProxyMode::Ipvs
 }
 
 struct InputChainWriter<'a> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_config::{MachineConfig, NetworkSettings, ProxyMode};
+use machine_config::{MachineConfig, NetworkSettings};
 
 use super::{hardware, network, syslog, volumes};
 use crate::render::files::RenderedFile;
@@ -106,8 +106,7 @@ pub(crate) fn kernel_modules_to_load(config: &MachineConfig) -> Vec<String> {
     } else {
         Vec::new()
     };
-    let proxy = config.kube_proxy();
-    if config.role().is_kubernetes_node() && proxy.enabled && proxy.mode == ProxyMode::Ipvs {
+    if super::firewall::uses_ipvs(config) {
         names.extend(IPVS_MODULES);
     }
     if config.hardware().iscsi_initiator.is_some() {

@@ -159,9 +159,7 @@ pub(super) fn coredns_image(prefix: &str, version: KubernetesVersion) -> String 
 #[must_use]
 pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
     match (config.control_plane_image_source(), config.etcd_run_as()) {
-        (ComponentImageSource::Registry(_), EtcdRunAs::Pod) => {
-            parse_tag_version(kubeadm_tags(config.configured_kubernetes_version()).1)
-        }
+        (ComponentImageSource::Registry(_), EtcdRunAs::Pod) => registry_etcd_version(config),
         _ => (
             3,
             config
@@ -169,6 +167,11 @@ pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
                 .map_or(DEFAULT_EMBEDDED_ETCD_MINOR, |versions| versions.etcd),
         ),
     }
+}
+
+/// Returns the major and minor version of the etcd image that a registry would supply.
+pub(crate) fn registry_etcd_version(config: &MachineConfig) -> (u16, u16) {
+    parse_tag_version(kubeadm_tags(config.configured_kubernetes_version()).1)
 }
 
 /// The features that the selected etcd version supports or should enable.

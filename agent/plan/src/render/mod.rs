@@ -72,6 +72,7 @@ pub(crate) use hardware::{ISCSI_INITIATOR_FILE, UDEV_RULES_FILE};
 pub use host::host_files;
 pub(crate) use host::host_files_with_network;
 pub(crate) use host::{MODULE_PARAMETERS_FILE, kernel_modules_to_load, sysctl_names};
+pub(crate) use images::registry_etcd_version;
 pub use images::{
     EMBEDDED_KUBERNETES_BIN_DIR, etcd_bin_dir_unless_newest, etcd_path_env_line, etcd_version,
 };

@@ -28,7 +28,8 @@ fn old_worker_blocks_the_finish_unless_it_is_kept() {
 
     let world = finishing(true);
     assert_eq!(world.blockers(), []);
-    assert!(world.plan().warnings.concat().contains("w-old"));
+    let warnings = world.plan().warnings.concat();
+    assert!(warnings.contains("w-old") && warnings.contains("--patches"));
 }
 
 #[test]

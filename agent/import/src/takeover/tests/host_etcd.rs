@@ -87,6 +87,51 @@ fn etcd_on_the_control_planes_is_adopted() {
 }
 
 #[test]
+fn member_on_a_worker_is_adopted_if_a_control_plane_has_a_member() {
+    let with_worker = |servers: &str| {
+        let mut old = kubespray(servers);
+        old.live.nodes.push(json!({
+            "metadata": { "name": "w1" },
+            "status": { "addresses": [{ "type": "InternalIP", "address": "192.0.2.13" }] },
+        }));
+        old
+    };
+    let mut old = with_worker("https://192.0.2.11:2379,https://192.0.2.13:2379");
+    let members = "ETCD_INITIAL_CLUSTER=a=https://192.0.2.13:2380,b=https://198.51.100.1:2380";
+    old.etcd_config = Some(input("etcd.env", &format!("{ENVIRONMENT}{members}\n")));
+    let (is_external, notes) = outcome(&mut old);
+    assert!(!is_external && !notes.contains("192.0.2.13"), "{notes}");
+    assert!(notes.contains("198.51.100.1") && notes.contains("member update"));
+
+    let message = problems(with_worker("https://192.0.2.13:2379").import());
+    assert!(message.contains("only on workers") && !message.contains("keep etcd external"));
+}
+
+#[test]
+fn settings_of_another_cluster_are_refused() {
+    let advertising = |client: &str, peer: &str| {
+        let text = format!(
+            "{ENVIRONMENT}ETCD_ADVERTISE_CLIENT_URLS=https://127.0.0.1:2379,https://{client}:2379\n\
+             ETCD_INITIAL_ADVERTISE_PEER_URLS=https://{peer}:2380\n"
+        );
+        with_settings(&text).import()
+    };
+    advertising("192.0.2.11", "198.51.100.1").unwrap();
+    advertising("etcd.example", "192.0.2.11").unwrap();
+    assert!(problems(advertising("198.51.100.1", "198.51.100.1")).contains("another cluster"));
+}
+
+#[test]
+fn log_outputs_and_default_limits_of_a_service_are_not_imported() {
+    let lines = "ETCD_LOG_OUTPUTS=systemd/journal\nETCD_MAX_SNAPSHOTS=5\nETCD_MAX_WALS=5\n";
+    let old = with_settings(&format!("{ENVIRONMENT}{lines}"));
+    assert_eq!(etcd_args(&old), TUNING);
+    assert!(format!("{:?}", old.import().unwrap().skipped).contains("LOG_OUTPUTS"));
+    let old = with_settings(&format!("{ENVIRONMENT}ETCD_MAX_WALS=9\n"));
+    assert!(etcd_args(&old).contains(&"max-wals=9".to_owned()));
+}
+
+#[test]
 fn etcd_with_the_kubernetes_ca_is_adopted() {
     let mut old = kubespray("https://192.0.2.11:2379");
     old.files.retain(|path, _| !path.starts_with(DIR));
@@ -103,7 +148,7 @@ fn etcd_that_cannot_be_adopted_stays_external_unless_adoption_was_requested() {
         (
             "https://192.0.2.11:2379,https://192.0.2.31:2379",
             true,
-            "192.0.2.31 is not a control plane",
+            "192.0.2.31 is not a Node",
         ),
     ] {
         let mut old = kubespray(servers);
@@ -204,6 +249,12 @@ fn static_pod_supplies_its_variables_and_config_file() {
     assert!(!format!("{:?}", old.import().unwrap().skipped).contains("QUOTA"));
     let old = edited("env: [{name: ETCD_FORCE_NEW_CLUSTER, value: 'true'}]");
     assert!(problems(old.import()).contains("force-new-cluster"));
+    for (line, expected) in [
+        ("- --peer-cert-allowed-cn=etcd", "rejects the new machines"),
+        ("- --tls-max-version=TLS1.2", "disables TLS 1.3"),
+    ] {
+        assert!(problems(edited(line).import()).contains(expected), "{line}");
+    }
 
     let mut old = edited("- --config-file=/etc/kubernetes/etcd.yaml");
     assert!(problems(old.import()).contains("--file /etc/kubernetes/etcd.yaml=FILE"));

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use machine_cluster::file::FieldChange;
 use machine_cluster::plan::{Action, ConfigPath, Phase, Plan, RolloutTarget, Step};
+use machine_cluster::survey::takeover::LiveNode;
 use machine_cluster::survey::{Found, Survey, SurveyedMachine};
 use serde_json::{Value, json};
 use similar::TextDiff;
@@ -81,14 +82,17 @@ pub(super) fn to_json(cluster: &ManagedCluster, survey: &Survey, plan: &Plan) ->
         "warnings": cluster.all_warnings().chain(&plan.warnings).collect::<Vec<_>>(),
     });
     if let Some(takeover) = &survey.takeover {
-        let machines = takeover.old_nodes().map(|node| {
-            let mut machine = json!(node.local);
-            machine["name"] = json!(node.summary.name);
-            machine
-        });
+        let machines = takeover.old_nodes().map(old_machine_to_json);
         value["takeover"] = json!({ "oldMachines": machines.collect::<Value>() });
     }
     value
+}
+
+fn old_machine_to_json(node: &LiveNode) -> Value {
+    let mut machine = json!(node.local);
+    machine["name"] = json!(node.summary.name);
+    machine["kept"] = json!(node.summary.is_kept);
+    machine
 }
 
 pub(super) fn steps_to_json(steps: &[Step], plan: &Plan) -> Value {
@@ -426,5 +430,13 @@ mod tests {
             .next
             .unwrap();
         assert!(next.contains("secrets file") && !next.contains("respond"));
+    }
+
+    #[test]
+    fn old_machine_reports_whether_it_is_kept() {
+        let mut node = LiveNode::default();
+        assert_eq!(old_machine_to_json(&node)["kept"], false);
+        node.summary.is_kept = true;
+        assert_eq!(old_machine_to_json(&node)["kept"], true);
     }
 }

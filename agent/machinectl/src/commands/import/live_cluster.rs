@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use machine_cluster::kube_objects::{is_machined_node, name_of, text};
-use machine_cluster::urls::https_url;
+use machine_cluster::urls::{https_url, is_on_loopback};
 use machine_config::ClusterSecrets;
 use machine_import::{InputFile, LiveCluster};
 use machine_pki::TrustBundle;
 use serde_json::Value;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::takeover::live::{EtcdClient, KubeClient};
 
 const ETCD_CLIENT_PORT: u16 = 2379;
@@ -21,12 +21,24 @@ const CONFIG_MAPS: [(&str, &str); 3] = [
 ];
 
 /// Reads the cluster with certificates from the imported CAs, which proves that the cluster trusts them.
-/// Leaves the etcd version to [`etcd_version`].
+/// Leaves the etcd version to [`etcd_version`]. `advertised` is the URL of the copied API server.
 pub(super) async fn read(
     kubeconfig: &Path,
+    advertised: Option<&str>,
     secrets: &ClusterSecrets,
 ) -> Result<LiveCluster, Failure> {
-    let kube = connect(kubeconfig, secrets)?;
+    let mut kube = connect(kubeconfig, secrets)?;
+    // Kubespray's admin.conf works only on a control plane, or through a tunnel.
+    if let Some(url) = advertised.filter(|_| is_on_loopback(kube.url()))
+        && let Err(failure) = Box::pin(kube.get("/version")).await
+    {
+        crate::tell!(
+            "note: using the API server's --advertise-address, because the kubeconfig's server is \
+             on loopback and {}",
+            failure.message
+        );
+        kube = kube.at(url)?;
+    }
     crate::tell!("reading the cluster at {}", kube.url());
     let version = kube.get("/version").await?.unwrap_or_default();
     let nodes = kube.list("/api/v1/nodes").await?;
@@ -118,21 +130,32 @@ async fn query_etcd_version(
             Err(failure) => failures.push(failure),
         }
     }
+    Err(etcd_query_failure(&failures))
+}
+
+/// Combines the failures of all control planes.
+fn etcd_query_failure(failures: &[Failure]) -> Failure {
     let Some(first) = failures.first() else {
-        return Err(Failure::refused(
+        return Failure::refused(
             "no Node has an internal IP address and the label \
              node-role.kubernetes.io/control-plane",
         )
-        .with_next_step("add the label to the Nodes of the control planes"));
+        .with_next_step("add the label to the Nodes of the control planes");
     };
     // A member that is down must not hide another member's refusal of the imported CA.
     let messages: Vec<_> = failures.iter().map(|one| one.message.as_str()).collect();
-    Err(
-        Failure::new(first.kind, messages.join("; ")).with_next_step(
-            "check that the etcd CA belongs to this cluster and that this computer can reach port \
-             2379, or pass --etcd-version",
-        ),
-    )
+    // --etcd-version would skip the import's only test of the etcd CA against the cluster.
+    let next = if failures
+        .iter()
+        .any(|one| one.kind == FailureKind::NotPermitted)
+    {
+        "copy the etcd CA and its key from a control plane of this cluster, and check that etcd's \
+         certificates have not expired and contain the Nodes' addresses"
+    } else {
+        "check that the etcd CA belongs to this cluster and that this computer can reach port \
+         2379, or pass --etcd-version"
+    };
+    Failure::new(first.kind, messages.join("; ")).with_next_step(next)
 }
 
 #[cfg(test)]
@@ -149,6 +172,15 @@ mod tests {
             let status =
                 json!({ "observedGeneration": generation, "desiredNumberScheduled": desired });
             assert_eq!(is_disabled(&json!({ "status": status })), expected);
+        }
+    }
+
+    #[test]
+    fn tls_refusal_gets_no_advice_to_skip_the_query() {
+        let down = || Failure::unreachable("down");
+        for (second, suggests_flag) in [(down(), true), (Failure::not_permitted("TLS"), false)] {
+            let next = etcd_query_failure(&[down(), second]).next.unwrap();
+            assert_eq!(next.contains("--etcd-version"), suggests_flag, "{next}");
         }
     }
 }

@@ -58,7 +58,8 @@ pub(super) async fn import_kubeadm(args: &ImportKubeadmArgs) -> Result<(), Failu
     };
     let now = SystemTime::now();
     let client = parse_secrets(machine_import::import_kubeadm_client_secrets(&copy, now))?;
-    let mut live = read_cluster(args, &client).await?;
+    let advertised = machine_import::advertised_api_server_url(&manifests);
+    let mut live = read_cluster(args, advertised.as_deref(), &client).await?;
     let secrets = parse_secrets(machine_import::import_kubeadm_secrets(&copy, &live, now))?;
     add_etcd_version(args, &secrets, &mut live).await?;
     let imported =
@@ -76,7 +77,7 @@ pub(super) async fn import_talos(args: &ImportKubeadmArgs) -> Result<(), Failure
         &sources,
         SystemTime::now(),
     ))?;
-    let mut live = read_cluster(args, &secrets).await?;
+    let mut live = read_cluster(args, None, &secrets).await?;
     add_etcd_version(args, &secrets, &mut live).await?;
     let imported =
         machine_import::import_talos_takeover(&sources, &live, &options).map_err(refusal)?;
@@ -98,6 +99,7 @@ fn parse_secrets(imported: Result<Secret, ImportError>) -> Result<ClusterSecrets
 
 async fn read_cluster(
     args: &ImportKubeadmArgs,
+    advertised: Option<&str>,
     secrets: &ClusterSecrets,
 ) -> Result<LiveCluster, Failure> {
     if args.place.output.as_deref() == Some(Path::new("-")) {
@@ -111,7 +113,7 @@ async fn read_cluster(
         .kubeconfig
         .as_deref()
         .ok_or_else(|| Failure::usage("--takeover requires --kubeconfig"))?;
-    Box::pin(live_cluster::read(kubeconfig, secrets)).await
+    Box::pin(live_cluster::read(kubeconfig, advertised, secrets)).await
 }
 
 async fn add_etcd_version(

@@ -119,6 +119,7 @@ impl RetireGoal<'_> {
         inventory: &Inventory,
         probe: &InspectOldMachineResponse,
         local_volumes: &[String],
+        holds_virtual_ip: bool,
         completed: &CompletedSteps,
     ) -> Result<RetireStep, Failure> {
         let ready = inventory
@@ -132,7 +133,7 @@ impl RetireGoal<'_> {
 
         let mut problems = self.data_problems(probe, local_volumes, off, drained);
         if self.machine.role.is_control_plane() {
-            problems.extend(self.control_plane_problems(inventory, probe, off));
+            problems.extend(self.control_plane_problems(inventory, probe, off, holds_virtual_ip));
         }
         problems.extend(self.etcd_client_problems(inventory));
         if !problems.is_empty() {
@@ -177,6 +178,14 @@ impl RetireGoal<'_> {
         let node = inventory.old_node(self.machine);
         node.is_some_and(|node| node.ready)
             && (probe.api_server_listens || !self.machine.role.is_control_plane())
+    }
+
+    /// Whether the virtual IP could stay on this machine after its API server has stopped. Talos
+    /// moves the address when the machine shuts down.
+    pub(crate) fn may_strand_virtual_ip(&self, probe: &InspectOldMachineResponse) -> bool {
+        probe.api_server_listens
+            && !self.takeover.virtual_ip_released
+            && self.takeover.from == TakeoverSource::Kubeadm
     }
 
     /// Finds the other old API servers whose last working etcd server is this machine's member.
@@ -238,9 +247,9 @@ impl RetireGoal<'_> {
         {
             problems.push(
                 "a member of the external etcd runs on this machine; to replace the members \
-                 too, undo the takeover and import the cluster again with --etcd-dir; otherwise \
-                 move the member to another host with etcdctl, and update \
-                 cluster.etcd.external.endpoints and the old API servers"
+                 too, undo the takeover and import the cluster again with --etcd-dir, into an \
+                 empty directory; otherwise move the member to another host with etcdctl, and \
+                 update cluster.etcd.external.endpoints and the old API servers"
                     .to_owned(),
             );
         }
@@ -252,6 +261,7 @@ impl RetireGoal<'_> {
         inventory: &Inventory,
         probe: &InspectOldMachineResponse,
         off: bool,
+        holds_virtual_ip: bool,
     ) -> Vec<String> {
         let mut problems = Vec::new();
         if probe.api_server_listens {
@@ -283,6 +293,14 @@ impl RetireGoal<'_> {
                 "no other old control plane is Ready to hold the virtual IP; stop announcing the \
                  address on all old machines, set cluster.takeover.virtualIPReleased to true, and \
                  run machinectl apply"
+                    .to_owned(),
+            );
+        } else if holds_virtual_ip && self.may_strand_virtual_ip(probe) {
+            problems.push(
+                "this machine holds the virtual IP, so the endpoint would stop with its API \
+                 server; stop keepalived or kube-vip on this machine; if you added the address by \
+                 hand, retire the other old control planes first, or hand the address over with \
+                 cluster.takeover.virtualIPReleased"
                     .to_owned(),
             );
         }

@@ -4,7 +4,7 @@
 use futures_util::future::join_all;
 use machine_cluster::survey::takeover::{LiveEtcd, LiveNode, MemberSettings, TakeoverSettings};
 use machine_cluster::survey::{EtcdMember, Survey};
-use machine_cluster::urls::host_of;
+use machine_cluster::urls::is_on_loopback;
 use machine_config::Endpoint;
 use machine_plan::render::ETCD_CLIENT_PORT;
 
@@ -160,13 +160,4 @@ async fn query_settings(
         quota_bytes: Some(status.quota_bytes).filter(|bytes| *bytes != 0),
         flags: parse_etcd_command(command.iter().map(String::as_str)),
     }
-}
-
-fn is_on_loopback(url: &str) -> bool {
-    host_of(url).is_some_and(|host| {
-        host == "localhost"
-            || host
-                .parse()
-                .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
-    })
 }

@@ -270,6 +270,45 @@ async fn config_rollback_creates_a_new_generation() {
     assert_eq!(current.text.expose(), cluster().control_plane);
 }
 
+#[tokio::test]
+async fn config_rollback_does_not_restore_a_removed_token_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let ledger = configured(directory.path());
+    let key = machine_pki::ServiceAccountKey::generate()
+        .unwrap()
+        .public_pem;
+    let section = format!(
+        "\nserviceAccount:\n  additionalPublicKeys: |\n    {}\n",
+        key.trim().replace('\n', "\n    ")
+    );
+    let with_key = cluster()
+        .control_plane
+        .replacen("\nserviceAccount:\n", &section, 1);
+    assert_ne!(with_key, cluster().control_plane);
+    for document in [with_key.clone(), with_new_hostname(&with_key)] {
+        apply_as_alice(&ledger, request(&document)).await.unwrap();
+    }
+    let roll_back_to = |generation| {
+        let request = v1::RollbackConfigRequest {
+            generation,
+            expected_generation: 0,
+        };
+        rollback_config(
+            &ledger,
+            &request,
+            "alice".to_owned(),
+            RespondingPeers::default(),
+        )
+    };
+    roll_back_to(2).unwrap();
+    roll_back_to(1).unwrap();
+    let refusal = roll_back_to(2).unwrap_err();
+    assert!(
+        refusal.message().contains("additionalPublicKeys"),
+        "{refusal}"
+    );
+}
+
 #[test]
 fn rejects_switching_between_built_in_and_external_etcd() {
     let own = cluster().config.clone();

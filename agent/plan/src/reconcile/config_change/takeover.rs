@@ -1,6 +1,6 @@
 //! Decides when a control plane accepts a config that adds, changes or removes `cluster.takeover`.
 
-use machine_config::{ComponentImageSource, MachineConfig, Takeover};
+use machine_config::{ComponentImageSource, EtcdRunAs, MachineConfig, Takeover};
 
 use super::{ConfigConflict, conflict};
 use crate::etcd::membership::EtcdMember;
@@ -70,12 +70,22 @@ pub fn check_kept_workers(
             "cluster.image",
             format!("cannot finish the takeover, because the kept worker {name} {problem}"),
             &format!(
-                "set cluster.image to a registry; to keep managing the existing add-ons yourself, \
-                 {alternative} instead"
+                "{alternative}, and keep managing the existing add-ons yourself; or {}",
+                registry_advice(config)
             ),
         ));
     }
     Ok(())
+}
+
+/// A registry also selects the etcd pod's version, which [`check_same_minor_versions`] keeps fixed.
+fn registry_advice(config: &MachineConfig) -> String {
+    const ADVICE: &str = "set cluster.image to a registry";
+    if !config.has_etcd_member() || config.etcd_run_as() != EtcdRunAs::Pod {
+        return ADVICE.to_owned();
+    }
+    let (major, minor) = render::registry_etcd_version(config);
+    format!("{ADVICE}, which selects etcd {major}.{minor} and works only if etcd has that version")
 }
 
 /// Refuses a first config with which a machine with this image would not run the old etcd version.
@@ -292,6 +302,22 @@ mod tests {
             let name = "w1".to_owned();
             let result = check_kept_workers(&parsed.config, &[KeptWorker { name, runs_windows }]);
             assert_eq!(result.is_ok(), is_accepted, "{settings}");
+        }
+    }
+
+    #[test]
+    fn advice_for_a_kept_worker_names_the_etcd_version_of_a_registry() {
+        let workers = [KeptWorker {
+            name: "w1".to_owned(),
+            runs_windows: false,
+        }];
+        for (kubernetes, etcd) in [("v1.36", "etcd 3.6"), ("v1.37", "etcd 3.7")] {
+            let refusal = check_kept_workers(&config_with("v1.36", kubernetes), &workers);
+            let hint = refusal.unwrap_err().hint;
+            assert!(
+                hint.starts_with("set cluster.proxy.enabled") && hint.contains(etcd),
+                "{hint}"
+            );
         }
     }
 

@@ -41,6 +41,19 @@ fn nodes(machine: &str, facts: &HostFacts) -> String {
 }
 
 #[test]
+fn ipvs_mode_also_applies_to_a_kube_proxy_that_the_operator_manages() {
+    let with_proxy = |fields: &str| {
+        let config = config("worker", "", &format!("  proxy: {{{fields}}}\n"));
+        let modules = crate::render::host::kernel_modules_to_load(&config);
+        (rules(&config, &facts(&[], &[])), modules)
+    };
+    let unmanaged = with_proxy("enabled: false, mode: ipvs");
+    assert_eq!(unmanaged, with_proxy("mode: ipvs"));
+    assert!(unmanaged.0.contains("priority 110") && unmanaged.1.contains(&"ip_vs".to_owned()));
+    assert!(!with_proxy("enabled: false").0.contains("priority 110"));
+}
+
+#[test]
 fn node_subnets_come_from_config_interfaces_and_control_plane_addresses() {
     let own = facts(
         &["10.0.2.15/24", "fd00:2::15/64"],

@@ -33,7 +33,8 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     if !kept.is_empty() {
         found.warnings.push(format!(
             "these workers stay without machined: {}; upgrade their kubelets yourself, and join \
-             them again during a CA rotation",
+             them again during a CA rotation. The ConfigMap kubelet-config loses your settings, \
+             such as maxPods and reservations, so pass them to kubeadm upgrade node with --patches",
             kept.join(", ")
         ));
     }

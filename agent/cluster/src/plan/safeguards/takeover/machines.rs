@@ -78,7 +78,8 @@ pub(super) fn check_list(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Bloc
                                 old.name
                             ),
                             "to replace the members too, import the cluster again with \
-                             --etcd-dir; otherwise move the member to a machine outside the cluster",
+                             --etcd-dir, into an empty directory; otherwise move the member to a \
+                             machine outside the cluster",
                         )
                     }),
             );
@@ -90,15 +91,26 @@ pub(super) fn check_list(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Bloc
             found.push(blocker(
                 BlockerKind::TakeoverMachines,
                 format!("{subject} belongs to no machine in the cluster file"),
-                format!(
-                    "add its machine to cluster.takeover.machines, or run etcdctl member remove \
-                     {:x}",
-                    member.id
-                ),
+                advice_for_unknown_member(member),
             ));
         }
     }
     found
+}
+
+/// The member may use a second network of a listed machine. Removing it could lose the quorum.
+fn advice_for_unknown_member(member: &EtcdMember) -> String {
+    let id = member.id;
+    let keep = format!(
+        "add its machine to cluster.takeover.machines; if the machine is listed with another \
+         address, add that address to the member's listen URLs and certificates, and run etcdctl \
+         member update {id:x} --peer-urls https://NODE_IP:2380"
+    );
+    if member.silent.is_empty() {
+        keep
+    } else {
+        format!("{keep}; if the machine no longer exists, run etcdctl member remove {id:x}")
+    }
 }
 
 /// Refuses steps that would affect an old machine, or that need a control plane which is missing.

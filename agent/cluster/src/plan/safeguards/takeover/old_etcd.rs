@@ -49,9 +49,8 @@ pub(super) fn warnings(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<String
         let name = old.machine;
         if let Some(file) = old.flag("config-file") {
             found.push(format!(
-                "{name}: etcd reads its settings from {file}, so they were neither imported nor \
-                 checked; make sure that force-new-cluster is off, and copy {QUOTA_FLAG} to \
-                 cluster.etcd.extraArgs"
+                "{name}: etcd reads its settings from {file}, and the import checks only one \
+                 member's copy; make sure that force-new-cluster is off in this file"
             ));
         } else if !old.has_pod {
             services.push(name);

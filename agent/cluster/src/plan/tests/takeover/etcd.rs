@@ -63,6 +63,34 @@ fn authentication_and_plain_peer_urls_each_give_one_blocker() {
 }
 
 #[test]
+fn responding_member_on_a_second_network_is_updated_instead_of_removed() {
+    for (silent, suggests_removal) in [("", false), ("timeout", true)] {
+        let mut world = with_host_etcd();
+        let member = &mut world.etcd().members[0];
+        member.peer_urls = vec!["https://198.51.100.1:2380".to_owned()];
+        member.silent = silent.to_owned();
+        world.copy_lists();
+        let blockers = world.plan().blockers;
+        let found = blockers.iter().find(|one| one.kind == TakeoverMachines);
+        let next = &found.unwrap().next;
+        assert!(next.contains("--peer-urls https://NODE_IP:2380"), "{next}");
+        assert_eq!(next.contains("member remove"), suggests_removal, "{next}");
+    }
+}
+
+#[test]
+fn member_on_an_old_worker_allows_a_join() {
+    let mut world = with_host_etcd();
+    world.takeover().settings.section.machines[2].role = machine_config::Role::Worker;
+    let node = &mut world.live().nodes[2];
+    (node.summary.control_plane, node.api_server) = (false, None);
+    node.flags.clear();
+    world.copy_lists();
+    assert_eq!(world.blockers(), []);
+    assert_eq!(world.steps(), JOIN_C1);
+}
+
+#[test]
 fn keys_of_other_programs_warn_without_blocking() {
     let mut world = World::taking_over("c1");
     world.etcd().other_keys = vec!["/calico/".to_owned()];

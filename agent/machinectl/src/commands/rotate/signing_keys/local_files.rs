@@ -337,25 +337,33 @@ impl<'a> RotationFiles<'a> {
 
     /// Lists the confidential fields of the secrets that this rotation leaves as they are.
     pub fn unrotated_fields(&self) -> Vec<&'static str> {
-        let (secrets, rotated) = (&self.current.secrets, self.scopes());
-        let other_scopes = RotationScope::ALL
-            .into_iter()
-            .filter(|scope| !rotated.contains(scope));
-        let keys = other_scopes.flat_map(|scope| secrets.signing_keys(scope).into_keys());
-        let others = [
-            ("encryptionKey", secrets.encryption.key.is_some()),
-            ("diskRecoverySecret", true),
-            ("bootstrapToken", secrets.bootstrap_token.is_some()),
-            ("externalEtcd", secrets.external_etcd.is_some()),
-            ("registries", !secrets.registries.is_empty()),
-            ("proxy", secrets.proxy.is_some()),
-            ("backupStore", secrets.backup_store.is_some()),
-        ];
-        let others = others
-            .into_iter()
-            .filter_map(|(name, is_set)| is_set.then_some(name));
-        keys.map(|kind| kind.field_name()).chain(others).collect()
+        unrotated_fields(&self.current.secrets, &self.scopes())
     }
+}
+
+fn unrotated_fields(secrets: &ClusterSecrets, rotated: &[RotationScope]) -> Vec<&'static str> {
+    let pair = secrets.service_account.as_ref();
+    let other_scopes = RotationScope::ALL
+        .into_iter()
+        .filter(|scope| !rotated.contains(scope));
+    let keys = other_scopes.flat_map(|scope| secrets.signing_keys(scope).into_keys());
+    let others = [
+        ("encryptionKey", secrets.encryption.key.is_some()),
+        (
+            "serviceAccount.additionalPublicKeys",
+            pair.is_some_and(|pair| !pair.additional_public_keys.is_empty()),
+        ),
+        ("diskRecoverySecret", true),
+        ("bootstrapToken", secrets.bootstrap_token.is_some()),
+        ("externalEtcd", secrets.external_etcd.is_some()),
+        ("registries", !secrets.registries.is_empty()),
+        ("proxy", secrets.proxy.is_some()),
+        ("backupStore", secrets.backup_store.is_some()),
+    ];
+    let others = others
+        .into_iter()
+        .filter_map(|(name, is_set)| is_set.then_some(name));
+    keys.map(|kind| kind.field_name()).chain(others).collect()
 }
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
@@ -373,5 +381,24 @@ fn generate_failure(error: &GenerateError) -> Failure {
             Failure::failed(format!("cannot generate the new keys: {cause}"))
         }
         other => Failure::failed(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn additional_token_keys_are_listed_as_unrotated() {
+        let text = machine_config::generate::generate_secrets_yaml(SystemTime::now()).unwrap();
+        let mut secrets = machine_config::parse_secrets_file(text.expose().as_bytes()).unwrap();
+        let is_listed = |secrets: &ClusterSecrets| {
+            let fields = unrotated_fields(secrets, &RotationScope::ALL);
+            fields.contains(&"serviceAccount.additionalPublicKeys")
+        };
+        assert!(!is_listed(&secrets));
+        let pair = secrets.service_account.as_mut().unwrap();
+        pair.additional_public_keys.push(pair.public.clone());
+        assert!(is_listed(&secrets));
     }
 }

@@ -15,6 +15,7 @@ struct Scenario {
     probe: InspectOldMachineResponse,
     confirmed: RetireConfirmations,
     has_virtual_ip: bool,
+    holds_virtual_ip: bool,
     external_etcd: Option<Vec<Endpoint>>,
     local_volumes: Vec<String>,
 }
@@ -74,6 +75,7 @@ impl Scenario {
                 ..Default::default()
             },
             has_virtual_ip: false,
+            holds_virtual_ip: false,
             external_etcd: None,
             local_volumes: Vec::new(),
         }
@@ -91,8 +93,14 @@ impl Scenario {
         if !goal.has_work(&self.inventory)? {
             return Ok(None);
         }
-        goal.next_step(&self.inventory, &self.probe, &self.local_volumes, completed)
-            .map(Some)
+        goal.next_step(
+            &self.inventory,
+            &self.probe,
+            &self.local_volumes,
+            self.holds_virtual_ip,
+            completed,
+        )
+        .map(Some)
     }
 
     /// Simulates a run that is killed after `limit` steps, with an operator who follows the instructions.
@@ -254,6 +262,26 @@ fn last_working_control_plane_stays_for_the_virtual_ip_and_for_talos_workers() {
     cluster.assert_refused("retire them first: w1");
     cluster.inventory.nodes.remove(2);
     assert_eq!(cluster.first_step(), Some(CheckEtcd));
+}
+
+#[test]
+fn holder_of_the_virtual_ip_stays_until_the_handover() {
+    let holder = || Scenario {
+        has_virtual_ip: true,
+        holds_virtual_ip: true,
+        ..Scenario::new()
+    };
+    holder().assert_refused("holds the virtual IP");
+    let changes: [fn(&mut Scenario); 3] = [
+        |cluster| cluster.takeover.virtual_ip_released = true,
+        |cluster| cluster.takeover.from = TakeoverSource::Talos,
+        |cluster| cluster.probe.api_server_listens = false,
+    ];
+    for change in changes {
+        let mut cluster = holder();
+        change(&mut cluster);
+        assert_eq!(cluster.first_step(), Some(CheckEtcd));
+    }
 }
 
 #[test]

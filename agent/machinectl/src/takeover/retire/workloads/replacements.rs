@@ -33,6 +33,9 @@ struct EvictedWorkload {
     /// The controller's ready pods on all Nodes before the drain.
     ready_pods: usize,
     has_replica_count: bool,
+    /// Whether the pods end on their own, as CI runners do, so that no replacement may come.
+    #[serde(default)]
+    runs_to_completion: bool,
 }
 
 /// The objects that show whether the evicted workloads have recovered.
@@ -68,8 +71,11 @@ impl Replacements {
             // The workload may have been scaled down, updated or deleted since the drain.
             let desired = if workload.has_replica_count {
                 self.desired_replicas(&uid)
-            } else {
+            } else if workload.runs_to_completion {
                 ready.len() + unready.len()
+            } else {
+                // An operator may create the replacement long after the eviction.
+                workload.ready_pods
             };
             let wanted = desired.min(workload.ready_pods);
             if ready.len() >= wanted || is_allowed(&workload.name, allowed) {
@@ -123,6 +129,10 @@ pub(crate) fn eviction_patch(cluster: &ClusterWorkloads, old_node: &str) -> Valu
                 name: workload_of(pod),
                 ready_pods: ready.filter(returns).count(),
                 has_replica_count: has_replica_count(controller),
+                runs_to_completion: matches!(
+                    text(&pod["spec"]["restartPolicy"]),
+                    "Never" | "OnFailure"
+                ),
             });
     }
     json!({ "metadata": { "annotations": { EVICTED_ANNOTATION: json!(record).to_string() } } })

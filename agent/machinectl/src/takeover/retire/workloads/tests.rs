@@ -289,12 +289,25 @@ fn wait_ignores_pods_that_were_unready_or_lose_their_local_volume() {
 }
 
 #[test]
-fn operator_is_awaited_only_while_it_has_an_unready_pod() {
+fn operator_is_awaited_before_it_has_created_the_replacement() {
     let mut cluster = ClusterWorkloads::example();
-    cluster.pods[0] = pod("Postgres", "pg", "old", "0");
+    cluster.pods = ["old", "new"]
+        .map(|node| pod("Postgres", "pg", node, "0"))
+        .into();
+    let mut after = cluster.drain();
+    assert!(list_findings(&after.find_missing(&[]), "").contains("has 1 of 2 ready pods"));
+    after.pods.push(pod("Postgres", "pg", "other", "0"));
+    assert!(after.find_missing(&[]).is_empty());
+}
+
+#[test]
+fn pods_that_end_on_their_own_are_awaited_only_while_one_is_unready() {
+    let mut cluster = ClusterWorkloads::example();
+    cluster.pods[0] = pod("Runner", "ci", "old", "0");
+    cluster.pods[0]["spec"]["restartPolicy"] = "Never".into();
     let mut after = cluster.drain();
     assert!(after.find_missing(&[]).is_empty());
-    after.pods.push(pod("Postgres", "pg", "new", "0"));
+    after.pods.push(pod("Runner", "ci", "new", "0"));
     set_unready(&mut after.pods[1]);
     assert_eq!(after.find_missing(&[]).len(), 1);
 }
