@@ -102,7 +102,7 @@ impl System for ContainerMachine {
         let image = if programs.has_agent {
             Image::from_env()?.folder().to_owned()
         } else {
-            super::kubeadm::create_image(&self.folder.join("image"))?
+            super::kubeadm::create_image(&self.folder)?
         };
         std::fs::create_dir_all(self.disk())?;
         put(&self.disk().join("enrolment"), &self.enrolment)?;

@@ -35,21 +35,27 @@ fn base_image() -> anyhow::Result<Image> {
         .map_or_else(Image::from_env, |path| Image::open(Path::new(&path)))
 }
 
-/// Creates an image in `folder` that boots without the agent.
-pub(super) fn create_image(folder: &Path) -> anyhow::Result<PathBuf> {
+/// Creates an image that boots without the agent. The directory `machine` has the machine's name.
+pub(super) fn create_image(machine: &Path) -> anyhow::Result<PathBuf> {
+    let (folder, name) = (
+        machine.join("image"),
+        machine.file_name().unwrap_or_default(),
+    );
     let base = base_image()?.folder().canonicalize()?;
     if !folder.exists() {
-        std::fs::create_dir_all(folder)?;
+        std::fs::create_dir_all(&folder)?;
         std::os::unix::fs::symlink(base.join("disk.raw"), folder.join("disk.raw"))?;
     }
     let cmdline = format!(
         "{} systemd.mask=machined.service systemd.mask=machined-embedded-image.service \
+         systemd.hostname={} \
          systemd.wants=etc.service systemd.set_credential_binary=systemd.extra-unit.etc.service:{}",
         std::fs::read_to_string(base.join("cmdline"))?.trim(),
+        name.display(),
         BASE64.encode(BOOT_UNIT.as_bytes())
     );
     put(&folder.join("cmdline"), &cmdline)?;
-    Ok(folder.to_owned())
+    Ok(folder)
 }
 
 /// A machine on which kubeadm can run.
@@ -78,10 +84,7 @@ impl<'a> Kubeadm<'a> {
         let program = std::fs::read(Path::new(&programs).join("kubeadm"))?;
         node.write_file("/opt/kubernetes/kubeadm", &program)?;
         let script = include_str!("kubeadm.sh");
-        node.sh(
-            &format!("name={} registry={}\n{script}", node.name, Self::REGISTRY),
-            300,
-        )?;
+        node.sh(&format!("registry={}\n{script}", Self::REGISTRY), 300)?;
         Ok(Self(node))
     }
 

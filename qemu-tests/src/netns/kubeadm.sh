@@ -1,4 +1,4 @@
-# Prepares a machine as kubeadm's installation guide does. The caller sets `name` and `registry`.
+# Prepares a machine as kubeadm's installation guide does. The caller sets `registry`.
 # shellcheck shell=sh disable=SC2154,SC2016
 chmod +x /opt/kubernetes/kubeadm
 mkdir -p /etc/systemd/system/kubelet.service.d /etc/systemd/network/85-container.network.d \
@@ -24,7 +24,6 @@ END
 printf '[Service]\nExecStartPre=\nRestartSec=10\n' >/etc/systemd/system/kubelet.service.d/kubeadm.conf
 
 cat >/etc/rc.local <<END
-echo $name >/proc/sys/kernel/hostname
 echo 1 >/proc/sys/net/ipv4/ip_forward
 systemctl daemon-reload
 networkctl reload

@@ -34,10 +34,10 @@ const OUR_ENCRYPTION: &str = "k8s:enc:secretbox:v1:key1:";
 
 #[test]
 fn plain_kubeadm_cluster_survives_a_power_cut_in_each_step() -> anyhow::Result<()> {
-    let names = ["old", "old-worker", "cp1", "w1"];
+    let names = ["old-cp", "old-worker", "cp1", "w1"];
     Scenario::run("takeover-plain", &names, VIRTUAL_IP, |test| {
         test.kubeadm = json!({});
-        test.create_old_cluster(&["old"])?;
+        test.create_old_cluster(&["old-cp"])?;
         test.join_with_kubeadm("old-worker", WORKER)?;
         let data = ExistingData::create(test, UNENCRYPTED)?;
         Workload::start(test)?;
@@ -46,9 +46,9 @@ fn plain_kubeadm_cluster_survives_a_power_cut_in_each_step() -> anyhow::Result<(
             "{} --endpoint {VIRTUAL_IP}:6443 --virtual-ip {VIRTUAL_IP}",
             import_command("../old", ".")
         );
-        test.cut_power_around(&import, "old")?;
+        test.cut_power_around(&import, "old-cp")?;
         test.import(&import)?;
-        test.cut_power_around("diff", "old")?;
+        test.cut_power_around("diff", "old-cp")?;
         test.move_endpoint("old-worker")?;
         let data = data.read_objects_again(test)?;
 
@@ -64,9 +64,9 @@ fn plain_kubeadm_cluster_survives_a_power_cut_in_each_step() -> anyhow::Result<(
         refusals::unready_daemon_set(test, "old-worker", "w1")?;
         test.cut_power_during(&format!("{RETIRE} old-worker"), "store-", "w1")?;
         test.retire("old-worker", "", Kills::None)?;
-        test.hand_over_virtual_ip("old", "cp1")?;
-        test.cut_power_during(&format!("{RETIRE} old"), "stop the API server", "cp1")?;
-        test.retire("old", "", Kills::None)?;
+        test.hand_over_virtual_ip("old-cp", "cp1")?;
+        test.cut_power_during(&format!("{RETIRE} old-cp"), "stop the API server", "cp1")?;
+        test.retire("old-cp", "", Kills::None)?;
 
         test.remove_takeover_section()?;
         test.cut_power_during(APPLY, "generation", "cp1")?;

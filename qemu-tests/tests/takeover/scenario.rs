@@ -84,11 +84,14 @@ impl Scenario {
 
     /// Saves the journals and the pods' logs in the test's directory.
     fn save_logs(&self, names: &[&str]) {
+        let collect = "(journalctl; tail -n 100 /var/log/pods/*/*/*) >/var/log/all 2>&1 || true";
         for name in names {
-            let logs = self.on(name, "journalctl; tail -n 100 /var/log/pods/*/*/* || true");
-            let _ = logs.and_then(|text| put(&self.path(&format!("../{name}.log")), &text));
+            let _ = self.on(name, collect).and_then(|_| {
+                let logs = self.cluster.node_ref(name)?.path("/var/log/all")?;
+                Ok(std::fs::copy(logs, self.path(&format!("../{name}.log")))?)
+            });
         }
-        let pods = self.sh("kubectl --request-timeout=10s get -A -o wide nodes,pods,events");
+        let pods = self.sh("kubectl --request-timeout=10s get -A -o wide nodes,pods");
         eprintln!("{}", pods.unwrap_or_default());
     }
 
@@ -168,7 +171,8 @@ impl Scenario {
     }
 
     pub fn address(&self, name: &str) -> String {
-        self.cluster.node_ref(name).unwrap().address.clone()
+        let node = self.cluster.node_ref(name);
+        node.map_or_else(|error| error.to_string(), |node| node.address.clone())
     }
 
     /// Returns kubectl's flag for a control plane's own API server.

@@ -22,10 +22,6 @@ const CONTAINER_RUNNING: i32 = 1;
 const CONTAINER_EXITED: i32 = 2;
 
 pub(crate) async fn serve(pods: Pods) -> anyhow::Result<()> {
-    // On a machine for kubeadm, the test creates the socket.
-    if !crate::agent::is_installed() {
-        return std::future::pending().await;
-    }
     std::fs::create_dir_all("/run/containerd")?;
     let listener = UnixListener::bind("/run/containerd/containerd.sock")?;
     loop {
