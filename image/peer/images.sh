@@ -53,6 +53,7 @@ if [ -n "$registry" ]; then
     add "$root" usr/bin/etcd usr/local/bin/etcd
     add "$root" usr/lib/kubernetes/bin/coredns coredns
     add_tables "$root"
+    add "$root" usr/sbin/nft
     add_pause "$root"
     install -m 755 "$(command -v busybox)" "$root/usr/bin/busybox"
     pack "$root"
