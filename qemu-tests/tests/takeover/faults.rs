@@ -47,6 +47,8 @@ impl Scenario {
         self.with_fault(|test| {
             let files = "find . -type f -exec cksum {} +";
             let before = test.sh(files)?;
+            // A power cut can empty the files that Flannel has written but not synced.
+            test.on(name, "truncate -s0 /var/lib/cni/flannel/*")?;
             test.cluster.cut_power(name)?;
             let (code, output) = test.machinectl_until(args, |_| false)?;
             let is_reported = code != Some(0) || output.contains("cannot");
