@@ -332,13 +332,16 @@ e2e-previous-gitops $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): image qem
 e2e-previous-disks: test-images
     image=$(EARLIER_COMMIT=b68e271b qemu-tests/earlier-image.sh 0.0.0); just run-suite previous-disks "" --no-capture "$image"
 
-# takes over clusters that kubeadm 1.36 has created, with workloads, power cuts, kills, refusals and an undo | root, Go | 90 min
+# takes over clusters that kubeadm has created, with workloads, power cuts, kills, refusals and an undo | root, Go | 90 min
 [private]
-e2e-takeover $FILTER="" $MACHINED_BINARY=(bin / "machined"): binaries
+e2e-takeover $FILTER="" $MACHINED_BINARY=(bin / "machined"): image
     @.ci/tool docker-registry >/dev/null
     image/peer/addons.sh
-    image=$(OLDER_KUBERNETES=1.36 OLDER_ETCD=3.6 image/build.sh); export KUBERNETES_MINOR=1.36 ETCD_MINOR=3.6; \
-        old=$(image/build.sh); MACHINED_OLD_IMAGE=$old just run-suite takeover "$FILTER" --no-capture "$image"
+    [[ $FILTER == *talos* ]] || just run-suite takeover "$FILTER" --no-capture
+    # The cluster with Talos' settings starts from older versions, and is upgraded afterwards.
+    if [[ ${FILTER:-talos} == *talos* ]]; then \
+        image=$(OLDER_KUBERNETES=1.36 OLDER_ETCD=3.6 image/build.sh); export KUBERNETES_MINOR=1.36 ETCD_MINOR=3.6; \
+        old=$(image/build.sh); MACHINED_OLD_IMAGE=$old just run-suite takeover-older "$FILTER" --no-capture "$image"; fi
 
 # the Terraform provider from its archive: a cluster's life, faults, and a VM with a seed | root, QEMU, OpenTofu or micromamba | 20 min
 [private]

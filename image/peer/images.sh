@@ -54,6 +54,9 @@ if [ -n "$registry" ]; then
     add "$root" usr/lib/kubernetes/bin/coredns coredns
     add_tables "$root"
     add "$root" usr/sbin/nft
+    # Without this file, nft lists protocols by number, and a restarted kube-proxy deletes its own rules.
+    mkdir -p "$root/etc"
+    tar -xOf "$work/usr/share/machined/embedded.tar" ./layer.tar | tar -C "$root" -x ./etc/protocols
     add_pause "$root"
     install -m 755 "$(command -v busybox)" "$root/usr/bin/busybox"
     pack "$root"

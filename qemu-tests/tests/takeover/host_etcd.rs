@@ -31,7 +31,8 @@ impl Scenario {
         let members = list(&|number, address| format!("etcd{number}=https://{address}:2380"));
         self.sh(&format!(
             "mkdir -p ../host-files{DIRECTORY} ../etcd-client; cd ../host-files{DIRECTORY}
-             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=etcd-ca -keyout ca-key.pem -out ca.pem
+             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=etcd-ca -days 36500 \
+                 -keyout ca-key.pem -out ca.pem
              for name in member node; do
                  openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=etcd-$name -CA ca.pem \
                      -CAkey ca-key.pem -keyout $name-key.pem -out $name.pem \

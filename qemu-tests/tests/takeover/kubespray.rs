@@ -21,10 +21,10 @@ pub fn create_cluster(
     let mut backends = String::new();
     for name in control_planes {
         backends += &format!("  server {name} {}:6443 check\n", test.address(name));
-        test.on(
-            name,
-            "mkdir -p /etc/kubernetes/ssl; ln -s ssl /etc/kubernetes/pki",
-        )?;
+    }
+    for name in control_planes.iter().chain([&worker]) {
+        let link = "mkdir -p /etc/kubernetes/ssl; ln -s ssl /etc/kubernetes/pki";
+        test.old_machine(name)?.0.sh(link, 30)?;
     }
     let first = test.address(control_planes[0]);
     let cluster = &mut test.kubeadm["cluster"];
