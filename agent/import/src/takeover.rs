@@ -7,6 +7,7 @@
 
 mod etcd;
 mod etcd_checks;
+mod etcd_flags;
 mod etcd_placement;
 mod etcd_settings;
 mod flag_files;

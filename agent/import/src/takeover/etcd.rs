@@ -16,6 +16,7 @@ pub(super) fn import_etcd(
     state: &mut ImportState,
 ) {
     let (api_server, pod) = (&pods.api_server, pods.etcd.as_ref());
+    let ca_path = api_server.flag_file("etcd-cafile").unwrap_or_default();
     match (locate_etcd(pods, copy, live, state), pod, copy.etcd_config) {
         (None, ..) => {}
         (Some(EtcdPlacement::External), ..) => import_external_endpoints(api_server, state),
@@ -25,12 +26,13 @@ pub(super) fn import_etcd(
             if pod.flag("force-new-cluster").is_none() {
                 etcd_checks::check_force_new_cluster(&settings, state);
             }
+            let host_path = |path: &str| pod.host_path(path);
+            etcd_checks::check_peer_tls(&settings, &ca_path, host_path, copy, state);
             etcd_checks::check_tls_restrictions(&settings, state);
             import_member(settings, Some(pod), copy, live, state);
         }
         (_, None, Some(file)) => {
             let settings = EtcdSettings::from_host_file(file, copy, state);
-            let ca_path = api_server.flag_file("etcd-cafile").unwrap_or_default();
             let servers = api_server.flag("etcd-servers").unwrap_or_default();
             etcd_checks::check_same_cluster(&settings, &servers, live, state);
             etcd_checks::check_host_service(&settings, &ca_path, copy, live, state);

@@ -4,7 +4,7 @@ use machine_config::ValueError;
 use machine_pki::TrustBundle;
 
 use super::etcd_placement::EtcdUrl;
-use super::etcd_settings::EtcdSettings;
+use super::etcd_settings::{EtcdSettings, is_enabled};
 use super::{KubeadmCopy, LiveCluster};
 use crate::input::ValueOrigin;
 use crate::state::ImportState;
@@ -27,12 +27,7 @@ pub(super) fn check_host_service(
 ) {
     check_force_new_cluster(settings, state);
     check_urls(settings, live, state);
-    check_peer_ca(settings, ca_path, copy, state);
-    if let Some(origin) = enabled_at(settings, "peer-auto-tls") {
-        let problem = "peer-auto-tls gives etcd's peers self-signed certificates, which new \
-                       members do not trust";
-        refuse(origin, problem, PEER_TLS_REMEDY, state);
-    }
+    check_peer_tls(settings, ca_path, str::to_owned, copy, state);
     check_tls_restrictions(settings, state);
 }
 
@@ -153,10 +148,12 @@ fn check_urls(settings: &EtcdSettings, live: &LiveCluster, state: &mut ImportSta
     }
 }
 
-/// New members have one CA for clients and peers.
-fn check_peer_ca(
+/// Refuses peer certificates from another CA, because new members have one CA for clients and peers.
+/// `host_path` translates a path in etcd's settings into the path on the old machine.
+pub(super) fn check_peer_tls(
     settings: &EtcdSettings,
     ca_path: &str,
+    host_path: impl Fn(&str) -> String,
     copy: &KubeadmCopy<'_>,
     state: &mut ImportState,
 ) {
@@ -164,8 +161,17 @@ fn check_peer_ca(
     let bundle = |path: &str| read(path).map(|pem| TrustBundle::from_pem([pem.expose()]));
     let ca = bundle(ca_path).unwrap_or_default();
     let certificate = settings.get("peer-cert-file");
+    // etcd ignores peer-auto-tls if it has a peer certificate or key.
+    if let Some(origin) = enabled_at(settings, "peer-auto-tls")
+        && certificate.is_none()
+        && settings.get("peer-key-file").is_none()
+    {
+        let problem = "peer-auto-tls gives etcd's peers self-signed certificates, which new \
+                       members do not trust";
+        refuse(origin, problem, PEER_TLS_REMEDY, state);
+    }
     if let Some(flag) = certificate
-        && read(&flag.value).is_some_and(|pem| !ca.is_root_of_chain(pem.expose()))
+        && read(&host_path(&flag.value)).is_some_and(|pem| !ca.is_root_of_chain(pem.expose()))
     {
         let problem = format!("the peer certificate is not from the etcd CA {ca_path}");
         refuse(&flag.item.origin, &problem, PEER_TLS_REMEDY, state);
@@ -177,9 +183,9 @@ fn check_peer_ca(
         }
         return;
     };
-    let path = &flag.value;
+    let path = host_path(&flag.value);
     let client_ca = settings.get("trusted-ca-file");
-    match bundle(path).map(|peers| peers.fingerprints()) {
+    match bundle(&path).map(|peers| peers.fingerprints()) {
         Some(trusted) if ca.fingerprints().iter().any(|own| trusted.contains(own)) => {}
         Some(_) => {
             let problem = format!(
@@ -188,7 +194,7 @@ fn check_peer_ca(
             );
             refuse(&flag.item.origin, &problem, PEER_TLS_REMEDY, state);
         }
-        None if client_ca.is_some_and(|client| client.value == *path) => {}
+        None if client_ca.is_some_and(|client| client.value == flag.value) => {}
         None => {
             let error = ValueError::new(format!(
                 "the peer CA {path} must equal the client CA {ca_path}, but is not in your copy"
@@ -202,9 +208,7 @@ fn check_peer_ca(
 /// Returns the position of a boolean setting that is on.
 fn enabled_at<'a>(settings: &'a EtcdSettings, name: &str) -> Option<&'a ValueOrigin> {
     let flag = settings.get(name)?;
-    let value = flag.value.to_ascii_lowercase();
-    let is_off = ["false", "f", "0", "no", "n", "off"].contains(&value.as_str());
-    (!is_off).then_some(&flag.item.origin)
+    is_enabled(&flag.value).then_some(&flag.item.origin)
 }
 
 fn refuse(origin: &ValueOrigin, problem: &str, remedy: &str, state: &mut ImportState) {

@@ -13,6 +13,22 @@ use crate::state::ImportState;
 use crate::{InputFile, documents};
 
 pub(super) const ETCD_VARIABLE_PREFIX: &str = "ETCD_";
+pub(super) const EXPERIMENTAL_PREFIX: &str = "experimental-";
+
+/// The flags that take a duration. In etcd's config file, their values are numbers of nanoseconds.
+const DURATION_FLAGS: [&str; 11] = [
+    "backend-batch-interval",
+    "compact-hash-check-time",
+    "compaction-sleep-interval",
+    "corrupt-check-time",
+    "downgrade-check-time",
+    "grpc-keepalive-interval",
+    "grpc-keepalive-min-time",
+    "grpc-keepalive-timeout",
+    "warning-apply-duration",
+    "warning-unary-request-duration",
+    "watch-progress-notify-interval",
+];
 
 /// The effective settings of an etcd member, in the form of flags.
 pub(super) struct EtcdSettings {
@@ -62,8 +78,7 @@ impl EtcdSettings {
         } else if variables.is_empty() {
             settings.add_config_file(file, state);
         } else {
-            settings.add_variables(&variables, state);
-            report_other_variables(&variables, "", state);
+            settings.add_environment_file(variables, state);
         }
         settings.apply_config_file(str::to_owned, copy, state);
         if settings.flags.is_empty() && state.problems.len() == earlier_problems {
@@ -105,13 +120,31 @@ impl EtcdSettings {
                             file to --etcd-config";
                 return state.record_error(&command.origin, error.with_hint(hint));
             };
-            for (name, value, ()) in parse_flags(arguments.iter().map(|word| (word.as_str(), ()))) {
-                let origin = systemd::relabel(&command.origin, name);
-                self.flags.push(new_flag(name, value, origin));
-            }
+            self.flags
+                .extend(parse_arguments(arguments, &command.origin));
         }
         self.add_variables(&variables, state);
         report_other_variables(&variables, command.map_or("", |line| &line.value), state);
+    }
+
+    /// Without the unit, a variable that holds etcd flags, such as Debian's `DAEMON_ARGS`, is
+    /// assumed to be on the command line.
+    fn add_environment_file(&mut self, mut variables: Vec<Assignment>, state: &mut ImportState) {
+        let mut on_command_line = Vec::new();
+        for (index, variable) in variables.iter().enumerate() {
+            let mut later = variables.iter().skip(index + 1);
+            let flags = parse_arguments(&systemd::split_words(&variable.value), &variable.origin);
+            if !variable.name.starts_with("ETCDCTL_")
+                && !later.any(|other| other.name == variable.name)
+                && flags.iter().any(|flag| is_etcd_flag(&flag.name))
+            {
+                self.flags.extend(flags);
+                on_command_line.push(variable.name.clone());
+            }
+        }
+        variables.retain(|variable| !on_command_line.contains(&variable.name));
+        self.add_variables(&variables, state);
+        report_other_variables(&variables, "", state);
     }
 
     /// Adds the last value of each `ETCD_` variable, unless a flag has that setting.
@@ -188,7 +221,13 @@ impl EtcdSettings {
             let values: Vec<_> = values.filter_map(|value| text_at(value, &[])).collect();
             let origin =
                 documents::file_origin(file, "", DocumentPath::root().key(field), key.place);
-            self.add_if_known(&name, &values.join(","), origin, state);
+            let mut value = values.join(",");
+            if DURATION_FLAGS.contains(&name.trim_start_matches(EXPERIMENTAL_PREFIX))
+                && value.parse::<u64>().is_ok()
+            {
+                value.push_str("ns");
+            }
+            self.add_if_known(&name, &value, origin, state);
         }
     }
 
@@ -216,6 +255,18 @@ impl EtcdSettings {
     }
 }
 
+/// Whether the value of a boolean setting turns that setting on.
+pub(super) fn is_enabled(value: &str) -> bool {
+    !["false", "f", "0", "no", "n", "off"].contains(&value.to_ascii_lowercase().as_str())
+}
+
+fn parse_arguments(words: &[String], origin: &ValueOrigin) -> Vec<InputArg> {
+    parse_flags(words.iter().map(|word| (word.as_str(), ())))
+        .into_iter()
+        .map(|(name, value, ())| new_flag(name, value, systemd::relabel(origin, name)))
+        .collect()
+}
+
 /// Returns the words after the etcd program, which a wrapper such as `ionice` may precede.
 fn etcd_arguments(words: &[String]) -> Option<&[String]> {
     let program = words.iter().enumerate().position(|(index, word)| {
@@ -240,7 +291,7 @@ fn report_other_variables(variables: &[Assignment], command: &str, state: &mut I
     }
 }
 
-fn new_flag(name: &str, value: &str, origin: ValueOrigin) -> InputArg {
+pub(super) fn new_flag(name: &str, value: &str, origin: ValueOrigin) -> InputArg {
     let node = YamlNode {
         place: SourcePosition { line: 0, column: 0 },
         bytes: 0..0,

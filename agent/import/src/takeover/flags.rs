@@ -7,6 +7,7 @@ use machine_config::checks::{RESERVED_POD_VOLUME_NAMES, is_managed_flag};
 use machine_config::syntax::{DocumentPath, YamlNode, YamlValue, parse_expanding_aliases};
 use serde_json::json;
 
+use super::etcd_flags::{DEFAULT_FEATURE_GATES, replace_experimental_flags, works_on_new_member};
 use super::etcd_settings::{ETCD_VARIABLE_PREFIX, EtcdSettings};
 use super::manifest::StaticPod;
 use super::{KubeadmCopy, LiveCluster, flag_files, list_at, text_at};
@@ -51,7 +52,7 @@ const DEFAULTS: &[(ComponentKind, &str, &str)] = &[
     (ControllerManager, "use-service-account-credentials", "true"),
     (Scheduler, "bind-address", "127.0.0.1"),
     (Scheduler, "leader-elect", "true"),
-    (Etcd, "feature-gates", "InitialCorruptCheck=true"),
+    (Etcd, "feature-gates", DEFAULT_FEATURE_GATES),
     (Etcd, "listen-metrics-urls", "http://127.0.0.1:2381"),
     (Etcd, "snapshot-count", "10000"),
     (Etcd, "watch-progress-notify-interval", "5s"),
@@ -109,6 +110,7 @@ pub(super) fn import_etcd_flags(
     state: &mut ImportState,
 ) {
     let to = field_path(&["cluster", "etcd"]);
+    replace_experimental_flags(&mut flags, state);
     report_missing_defaults(Etcd, &flags, &origin, &to, state);
     let volumes = pod.map(|pod| extra_volumes(pod, &flags));
     // These flags apply only to the first start of the old members, and may contain a password.
@@ -128,7 +130,7 @@ pub(super) fn import_etcd_flags(
                 "read the log with machinectl logs etcd",
             );
         }
-        !is_host_log
+        !is_host_log && works_on_new_member(flag, state)
     });
     let flags = portable_flags(Etcd, flags, live, state);
     args::import_args_and_volumes(flags, volumes, Etcd, &[], &to, state);

@@ -5,7 +5,10 @@ use std::time::SystemTime;
 
 use machine_config::generate::{ImportedCa, ImportedKeys, generate_secrets_from_imported};
 use machine_config::{ExternalEtcdCredentials, ValueError};
-use machine_pki::{CaKind, CertificateAuthority, Secret, TrustBundle, join_pem};
+use machine_pki::{
+    CaKind, CertificateAuthority, PkiError, Secret, TrustBundle, inspect_certificate,
+    is_within_validity_period, join_pem, split_certificates,
+};
 
 use super::etcd_placement::{EtcdPlacement, locate_etcd};
 use super::manifest::{ControlPlanePods, StaticPod};
@@ -82,8 +85,17 @@ impl KeyReader<'_> {
         let signing_key = pods
             .controller_manager
             .flag_file("cluster-signing-key-file");
-        let kubernetes_ca = self.ca("client-ca-file", "tls-cert-file", signing_key);
+        let kubernetes_ca = self.ca(
+            CaKind::Kubernetes,
+            "client-ca-file",
+            "tls-cert-file",
+            signing_key,
+        );
+        if let Some(ca) = &kubernetes_ca {
+            self.check_published_cas(&pods.controller_manager, ca, now);
+        }
         let front_proxy_ca = self.ca(
+            CaKind::FrontProxy,
             "requestheader-client-ca-file",
             "proxy-client-cert-file",
             None,
@@ -91,10 +103,16 @@ impl KeyReader<'_> {
         let (etcd_ca, external_etcd) = match live {
             None => (placeholder_etcd_ca(now), None),
             Some(live) => match locate_etcd(pods, self.copy, live, &mut self.state)? {
-                EtcdPlacement::StaticPod => (self.ca("etcd-cafile", "etcd-certfile", None), None),
+                EtcdPlacement::StaticPod => (
+                    self.ca(CaKind::Etcd, "etcd-cafile", "etcd-certfile", None),
+                    None,
+                ),
                 EtcdPlacement::HostService { ca_key_path } => {
                     let key_path = Some(ca_key_path);
-                    (self.ca("etcd-cafile", "etcd-certfile", key_path), None)
+                    (
+                        self.ca(CaKind::Etcd, "etcd-cafile", "etcd-certfile", key_path),
+                        None,
+                    )
                 }
                 EtcdPlacement::External => (None, self.external_etcd()),
             },
@@ -121,26 +139,76 @@ impl KeyReader<'_> {
 
     /// Reads the CA that `flag` names, and checks that it has issued the certificate that
     /// `leaf_flag` names. By default, the CA's key is next to its certificate.
-    fn ca(&mut self, flag: &str, leaf_flag: &str, key_path: Option<String>) -> Option<ImportedCa> {
+    fn ca(
+        &mut self,
+        kind: CaKind,
+        flag: &str,
+        leaf_flag: &str,
+        key_path: Option<String>,
+    ) -> Option<ImportedCa> {
         let path = self.path_of(flag)?;
         let certificate = self.read(&path)?.expose().to_owned();
+        let key_path = key_path
+            .unwrap_or_else(|| Path::new(&path).with_extension("key").display().to_string());
+        let key = self.read(&key_path);
         if let Some(leaf_path) = self.api_server.flag_file(leaf_flag)
             && let Ok(leaf) = (self.copy.read)(&leaf_path)
             && !TrustBundle::from_pem([certificate.as_str()]).is_root_of_chain(leaf.expose())
         {
-            let error = ValueError::new(format!(
-                "the CA {path} has not issued {leaf_path}, so one of these files is damaged or belongs to another cluster"
-            ));
-            let hint = "copy all certificates and keys again, from one working control plane";
-            self.state
-                .record_error(&ValueOrigin::Flag("--pki"), error.with_hint(hint));
+            // A signature also fails verification if its algorithm is not supported.
+            let unsupported = key
+                .as_ref()
+                .and_then(|key| unsupported_key(kind, &certificate, key));
+            let error = if let Some(cause) = unsupported {
+                ValueError::new(format!("the CA {path} cannot be used: {cause}")).with_hint(
+                    "a CA needs an unencrypted RSA, ECDSA P-256, ECDSA P-384 or Ed25519 key; \
+                     replace any other CA, such as one with a P-521 key, in the old cluster first",
+                )
+            } else {
+                ValueError::new(format!(
+                    "the CA {path} has not issued {leaf_path}, so one of these files is damaged \
+                     or belongs to another cluster"
+                ))
+                .with_hint("copy all certificates and keys again, from one working control plane")
+            };
+            self.state.record_error(&ValueOrigin::Flag("--pki"), error);
         }
-        let key_path = key_path
-            .unwrap_or_else(|| Path::new(&path).with_extension("key").display().to_string());
         Some(ImportedCa {
             certificate,
-            key: Some(self.read(&key_path)?),
+            key: Some(key?),
         })
+    }
+
+    /// Refuses a `--root-ca-file` with a CA that new control planes would not publish to pods.
+    fn check_published_cas(
+        &mut self,
+        controller_manager: &StaticPod,
+        ca: &ImportedCa,
+        now: SystemTime,
+    ) {
+        let Some(path) = controller_manager.flag_file("root-ca-file") else {
+            return;
+        };
+        let Some(published) = self.read(&path) else {
+            return;
+        };
+        let imported = TrustBundle::from_pem([ca.certificate.as_str()]).fingerprints();
+        let lost = split_certificates(published.expose())
+            .filter(|pem| is_within_validity_period(pem, now))
+            .filter_map(|pem| inspect_certificate(pem).ok())
+            .filter(|facts| !imported.contains(&facts.spki_sha256));
+        for facts in lost {
+            let error = ValueError::new(format!(
+                "--root-ca-file {path} contains the CA {:?}, but new control planes would publish \
+                 only the Kubernetes CA in kube-root-ca.crt",
+                facts.common_name
+            ));
+            let hint = "pods that use OpenSSL need the root of an intermediate CA, so give them \
+                        their own copy of the root. When no pod needs that CA in \
+                        kube-root-ca.crt, remove --root-ca-file from your copy of the manifest";
+            self.state
+                .record_error(&controller_manager.origin(), error.with_hint(hint));
+        }
     }
 
     fn external_etcd(&mut self) -> Option<ExternalEtcdCredentials> {
@@ -194,6 +262,13 @@ impl KeyReader<'_> {
         };
         format!("{alternative}pass --file {path}=FILE")
     }
+}
+
+/// Returns the reason why a CA's key or algorithm cannot be used, if there is one.
+fn unsupported_key(kind: CaKind, bundle: &str, key: &Secret) -> Option<PkiError> {
+    split_certificates(bundle)
+        .filter_map(|pem| CertificateAuthority::from_pem(kind, pem, key).err())
+        .find(|error| matches!(error, PkiError::Key { .. } | PkiError::UnsupportedCa { .. }))
 }
 
 fn placeholder_etcd_ca(now: SystemTime) -> Option<ImportedCa> {

@@ -18,7 +18,7 @@ impl Assignment {
     fn parse(text: &str, origin: &ValueOrigin) -> Option<Self> {
         let (name, value) = text.split_once('=')?;
         let name = name.trim();
-        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_name = name.chars().all(is_name_char);
         (is_name && !name.is_empty()).then(|| Self {
             name: name.to_owned(),
             value: value.trim().to_owned(),
@@ -51,7 +51,8 @@ impl Service {
     pub(super) fn parse(file: &str, text: &str) -> Option<Self> {
         text.lines().find(|line| line.trim() == "[Service]")?;
         let mut service = Self::default();
-        for line in parse_lines(file, text) {
+        for mut line in parse_lines(file, text) {
+            line.value = expand_specifiers(&line.value);
             // An empty value resets the setting.
             match (line.name.as_str(), line.value.is_empty()) {
                 ("Environment", true) => service.variables.clear(),
@@ -82,35 +83,57 @@ pub(super) fn parse_environment_file(file: &str, text: &str) -> Vec<Assignment> 
     variables
 }
 
+/// Replaces the specifiers for the unit's name, which is assumed to be `etcd.service`.
+fn expand_specifiers(value: &str) -> String {
+    let expand = |part: &str| {
+        part.replace("%n", "etcd.service")
+            .replace("%N", "etcd")
+            .replace("%p", "etcd")
+    };
+    value.split("%%").map(expand).collect::<Vec<_>>().join("%")
+}
+
 /// Splits a command line into words, and replaces `${NAME}` and `$NAME` with the variables' values.
-/// The script of `sh -c` is split too.
+/// For `sh -c`, returns the words of the script.
 pub(super) fn expand_command(command: &str, variables: &[Assignment]) -> Vec<String> {
-    let mut words = split_words(command);
+    let words = split_words(command);
     if let [shell, option, script, ..] = words.as_slice()
         && shell.ends_with("sh")
         && option == "-c"
     {
-        words = split_words(script);
+        // systemd passes `$$` to the shell as `$`.
+        return split_words(&substitute(&script.replace("$$", "$"), variables));
     }
-    let value_of = |name: &str| {
-        let last = variables.iter().rfind(|variable| variable.name == name);
-        last.map_or("", |variable| variable.value.as_str())
-    };
     let mut expanded = Vec::new();
     for word in &words {
-        if let Some(name) = word.strip_prefix('$').filter(|name| !name.starts_with('{')) {
-            expanded.extend(split_words(value_of(name)));
-            continue;
+        let text = substitute(word, variables);
+        if word.starts_with('$') && !word.starts_with("${") {
+            expanded.extend(split_words(&text));
+        } else {
+            expanded.push(text);
         }
-        let mut parts = word.split("${");
-        let mut text = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let (name, rest) = part.split_once('}').unwrap_or((part, ""));
-            text.extend([value_of(name), rest]);
-        }
-        expanded.push(text);
     }
     expanded
+}
+
+/// Replaces `${NAME}` and `$NAME` with the variable's last value, or with nothing if it is unset.
+fn substitute(text: &str, variables: &[Assignment]) -> String {
+    let mut parts = text.split('$');
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (name, rest) = match part.strip_prefix('{') {
+            Some(braced) => braced.split_once('}').unwrap_or((braced, "")),
+            None => part.split_at(part.find(|c| !is_name_char(c)).unwrap_or(part.len())),
+        };
+        let last = variables.iter().rfind(|variable| variable.name == name);
+        let value = last.map_or("", |variable| variable.value.as_str());
+        result.extend([if name.is_empty() { "$" } else { value }, rest]);
+    }
+    result
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_'
 }
 
 /// Returns the `NAME=VALUE` lines, after joining each line that ends with `\` with the next line.
@@ -137,7 +160,7 @@ fn parse_lines(file: &str, text: &str) -> Vec<Assignment> {
 }
 
 /// Splits at whitespace outside quotes, and removes the quotes and escaping backslashes.
-fn split_words(text: &str) -> Vec<String> {
+pub(super) fn split_words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;

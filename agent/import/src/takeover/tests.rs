@@ -1,5 +1,6 @@
 //! Imports the manifests and ConfigMaps that kubeadm has generated, with keys that each test creates.
 
+mod cas;
 mod host_etcd;
 
 use std::collections::BTreeMap;

@@ -263,3 +263,131 @@ fn static_pod_supplies_its_variables_and_config_file() {
     old.etcd_config = Some(input("etcd.env", ENVIRONMENT));
     assert!(problems(old.import()).contains("omit --etcd-config"));
 }
+
+#[test]
+fn static_pod_must_use_the_etcd_ca_for_its_peers() {
+    let edited = |from: &str, to: &str| {
+        let mut old = OldCluster::new("1.36.8");
+        let text = std::str::from_utf8(&old.manifests[3].bytes).unwrap();
+        old.manifests[3].bytes = text.replace(from, to).into_bytes();
+        old
+    };
+    let flag = format!("--peer-trusted-ca-file={PKI}/etcd/ca.crt");
+    let mut old = edited(&flag, &flag.replace("ca.crt", "peer-ca.crt"));
+    let other = old.files[&format!("{PKI}/ca.crt")].clone();
+    old.add_file("pki/etcd/peer-ca.crt", &other);
+    assert!(problems(old.import()).contains("differs"));
+
+    let mut old = edited(&format!(" path: {PKI}/etcd"), " path: /srv/etcd");
+    old.import().unwrap();
+    old.files.insert("/srv/etcd/peer.crt".into(), other);
+    assert!(problems(old.import()).contains("is not from"));
+
+    let old = edited("    image:", "    - --peer-auto-tls\n    image:");
+    assert!(etcd_args(&old).is_empty());
+    let flags =
+        "    - --peer-auto-tls\n    - --peer-cert-file=\n    - --peer-key-file=\n    image:";
+    assert!(problems(edited("    image:", flags).import()).contains("self-signed"));
+}
+
+#[test]
+fn auto_tls_beside_certificates_is_ignored() {
+    let lines = "ETCD_AUTO_TLS=true\nETCD_PEER_AUTO_TLS=true\nETCD_PEER_CERT_FILE=/srv/peer.pem\n";
+    assert_eq!(
+        etcd_args(&with_settings(&format!("{ENVIRONMENT}{lines}"))),
+        TUNING
+    );
+}
+
+#[test]
+fn flags_in_a_variable_are_checked_and_imported() {
+    let unit = |variable: &str| {
+        format!(
+            "[Service]\nEnvironmentFile=-/etc/default/%p\nEnvironmentFile=/etc/%N/%n.env\n\
+             ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd {variable}\"\n"
+        )
+    };
+    let import = |unit: Option<&str>, flags: &str| {
+        let variables = format!("ETCD_NAME=etcd1\nDAEMON_ARGS=\"{flags}\"\n");
+        let mut old = with_settings(unit.unwrap_or(&variables));
+        old.files.insert("/etc/default/etcd".into(), variables);
+        old.files
+            .insert("/etc/etcd/etcd.service.env".into(), String::new());
+        old
+    };
+    let (braced, bare) = (unit("${DAEMON_ARGS}"), unit("$DAEMON_ARGS"));
+    for unit in [None, Some(braced.as_str()), Some(bare.as_str())] {
+        let old = import(
+            unit,
+            "--quota-backend-bytes=4294967296 --election-timeout 5000",
+        );
+        assert_eq!(etcd_args(&old), TUNING);
+        let old = import(unit, "--max-wals=9 --force-new-cluster");
+        assert!(problems(old.import()).contains("remove all new members"));
+    }
+}
+
+#[test]
+fn settings_that_need_the_old_machine_are_not_imported() {
+    for (line, expected) in [
+        (
+            "AUTH_TOKEN=jwt,priv-key=/srv/jwt.key",
+            Some("simple tokens"),
+        ),
+        (
+            "LISTEN_CLIENT_HTTP_URLS=https://127.0.0.1:2382",
+            Some("port 2379"),
+        ),
+        ("CLIENT_CRL_FILE=/srv/crl.pem", Some("no longer applies")),
+        ("PEER_CLIENT_KEY_FILE=/srv/key.pem", None),
+        ("CLIENT_CERT_FILE=/srv/client.pem", None),
+    ] {
+        let old = with_settings(&format!("ETCD_NAME=etcd1\nETCD_{line}\n"));
+        assert!(etcd_args(&old).is_empty(), "{line}");
+        let skipped = format!("{:?}", old.import().unwrap().skipped);
+        assert!(!skipped.contains("--file"), "{skipped}");
+        assert!(
+            expected.is_none_or(|text| skipped.contains(text)),
+            "{skipped}"
+        );
+    }
+}
+
+#[test]
+fn experimental_flags_are_never_imported_under_their_names() {
+    for (flags, expected) in [
+        ("initial-corrupt-check=True", ""),
+        ("watch-progress-notify-interval=5s", ""),
+        ("unknown=1", ""),
+        ("corrupt-check-time=4h", "corrupt-check-time=4h"),
+        (
+            "corrupt-check-time=4h --corrupt-check-time=1h",
+            "corrupt-check-time=1h",
+        ),
+        (
+            "initial-corrupt-check=false",
+            "feature-gates=InitialCorruptCheck=false",
+        ),
+        (
+            "compact-hash-check-enabled --feature-gates=LeaseCheckpoint=true",
+            "feature-gates=CompactHashCheck=true,InitialCorruptCheck=true,LeaseCheckpoint=true",
+        ),
+    ] {
+        let unit = format!("[Service]\nExecStart=/usr/bin/etcd --experimental-{flags}\n");
+        assert_eq!(etcd_args(&with_settings(&unit)).join(" "), expected);
+    }
+}
+
+#[test]
+fn durations_in_the_config_file_are_nanoseconds() {
+    let text = "backend-batch-interval: 100000000\nexperimental-corrupt-check-time: 60000000000\n\
+                heartbeat-interval: 250\n";
+    assert_eq!(
+        etcd_args(&with_settings(text)),
+        [
+            "backend-batch-interval=100000000ns",
+            "corrupt-check-time=60000000000ns",
+            "heartbeat-interval=250"
+        ]
+    );
+}
