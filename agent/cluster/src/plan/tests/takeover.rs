@@ -697,3 +697,13 @@ fn harmless_settings_of_the_old_cluster_add_no_finding() {
         assert_eq!(plan.warnings, before);
     }
 }
+
+#[test]
+fn host_paths_of_a_windows_node_add_no_warning() {
+    let mut world = World::taking_over("c1");
+    world.old_host_path("/usr/local/bin");
+    world.warning_with("host path");
+    world.live().nodes[1].runs_windows = true;
+    let warnings = world.plan().warnings.concat();
+    assert!(!warnings.contains("host path"), "{warnings}");
+}

@@ -49,6 +49,8 @@ const EMPTY_DIRS: [&str; 4] = ["/home", "/mnt", "/root", "/srv"];
 pub(super) fn warnings(takeover: &TakeoverSurvey) -> Vec<String> {
     let volumes: BTreeSet<_> = takeover
         .old_nodes()
+        // The DaemonSets of a Windows Node do not run on new machines.
+        .filter(|node| !node.runs_windows)
         .flat_map(|node| &node.host_paths)
         .collect();
     volumes.into_iter().filter_map(warning).collect()
@@ -79,6 +81,10 @@ fn warning(volume: &HostPath) -> Option<String> {
     } else if is_below(&RUNTIME_SOCKETS) || (is_required && is_below(&RUNTIME_DIRS)) {
         "but new machines run only containerd; if the pods need a container runtime, configure \
          them for /run/containerd/containerd.sock"
+    } else if is_required && real.ends_with("plugins_registry") && !is_below(&["/var/lib/kubelet"])
+    {
+        "but kubelet's directory on new machines is /var/lib/kubelet, so the pods cannot start \
+         there; run a second DaemonSet with that directory on the new machines"
     } else if is_required && !is_below(&SYSTEM_DIRS) && !is_one_of(&EMPTY_DIRS) && path != "/" {
         "which new machines lack, so the pods cannot start there; mount a volume at that path, or \
          let the DaemonSet create a path below /var"
@@ -129,6 +135,12 @@ mod tests {
             ("/var/lib/docker", "Directory", Some("only containerd")),
             ("/data", "Directory", Some("lack")),
             ("/mnt/disks", "Directory", Some("lack")),
+            (
+                "/var/lib/k8s/plugins_registry/",
+                "Directory",
+                Some("kubelet's directory"),
+            ),
+            ("/var/lib/kubelet/plugins_registry/", "Directory", None),
             ("/data", "DirectoryOrCreate", None),
             ("/", "Directory", None),
             ("/mnt/", "Directory", None),
