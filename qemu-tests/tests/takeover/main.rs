@@ -54,7 +54,7 @@ fn plain_kubeadm_cluster_survives_a_power_cut_in_each_step() -> anyhow::Result<(
 
         let writer = Writer::start(test)?;
         test.install("cp1", CONTROL_PLANE)?;
-        test.cut_power_during(&format!("{APPLY} --allow-two-voters"), "learner", "cp1")?;
+        test.cut_power_during(&format!("{APPLY} --allow-two-voters"), "cp1: etcd", "cp1")?;
         test.join("cp1", "--allow-two-voters", Kills::None)?;
         data.check_during_takeover(test)?;
         refusals::nowhere_to_run(test, "old-worker")?;

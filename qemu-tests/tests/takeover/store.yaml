@@ -45,7 +45,7 @@ spec:
             - -ec
             - |
               url() { echo "http://$1.peers.default.svc.cluster.local:2380"; }
-              call() { busybox wget -qO- -T5 --post-data "$2" "http://store.default.svc.cluster.local.:2379/v3/cluster/member/$1"; }
+              call() { busybox timeout 5 busybox wget -qO- --post-data "$2" "http://store.default.svc.cluster.local.:2379/v3/cluster/member/$1"; }
               replace_member() {
                 members=$(call list '{}') || return
                 id=$(echo "$members" | busybox tr '{' '\n' | busybox grep -F "$self" | busybox cut -d'"' -f4)
@@ -82,7 +82,7 @@ spec:
             - sh
             - -c
             - |
-              while busybox sleep 1; do
+              while busybox sleep 2; do
                 # 32 hexadecimal digits are valid Base64.
                 key=$(busybox tr -d - </proc/sys/kernel/random/uuid)
                 busybox timeout 5 busybox wget -qO- --post-data "{\"key\":\"$key\"}" \

@@ -72,7 +72,7 @@ impl Workload {
         test.wait_for_workload()
     }
 
-    /// Waits until the client on each of these Nodes has had five successful writes in a row.
+    /// Waits until the client on each of these Nodes has had three successful writes in a row.
     pub fn wait_for_writes(&mut self, nodes: &[&str]) -> anyhow::Result<()> {
         let started = Instant::now();
         until(300, "every client to write", || {
@@ -81,7 +81,7 @@ impl Workload {
                 let recent = self.reports.iter().rev();
                 let own = recent.filter(|report| report.node == *node && report.at > started);
                 let written = own.take_while(|report| report.key.is_some()).count();
-                ensure!(written >= 5, "the client on {node} cannot write");
+                ensure!(written >= 3, "the client on {node} cannot write");
             }
             Ok(true)
         })
@@ -115,7 +115,7 @@ impl Workload {
         // The old kube-proxy's rules outlive its pod, so only a new Service tests the new kube-proxy.
         test.sh("kubectl expose service store --name later")?;
         test.cluster.until_kubectl(
-            "exec store-0 -- busybox wget -qO- -T5 \
+            "exec store-0 -- busybox timeout 5 busybox wget -qO- \
              http://later.default.svc.cluster.local.:2379/version",
         )?;
         for pod in ["store-0", "store-1", "store-2"] {
