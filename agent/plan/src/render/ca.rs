@@ -86,6 +86,15 @@ fn control_plane_files(secrets: &ClusterSecrets) -> Vec<RenderedFile> {
     files
 }
 
+/// kubeadm's API server certificates lack the loopback address, so a kubelet cannot verify the old
+/// API servers through the node load balancer.
+fn kube_api_url_for_worker_kubelet(config: &MachineConfig) -> String {
+    match config.takeover().map(|takeover| takeover.from) {
+        Some(machine_config::TakeoverSource::Kubeadm) => config.control_plane_endpoint().url(),
+        _ => kube_api_url_for_node(config),
+    }
+}
+
 fn worker_files(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<RenderedFile> {
     let Some(ca) = &secrets.kubernetes_ca else {
         return Vec::new();
@@ -93,7 +102,7 @@ fn worker_files(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<Rendere
     let no_token = Secret::new(String::new());
     let text = bootstrap_kubeconfig(
         config.cluster_name(),
-        &kube_api_url_for_node(config),
+        &kube_api_url_for_worker_kubelet(config),
         ca.trust_bundle().as_pem(),
         secrets.bootstrap_token.as_ref().unwrap_or(&no_token),
     );
@@ -114,4 +123,22 @@ fn ca_certificate_file(name: &str, pair: &CaCertAndOptionalKey) -> RenderedFile 
         format!("{PKI_DIR}/{name}.crt"),
         pair.trust_bundle().as_pem(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_avoids_the_node_load_balancer_while_kubeadm_api_servers_exist() {
+        let text = include_str!("../../../config/tests/documents/accepted/takeover.yaml");
+        for (source, expected) in [
+            ("from: kubeadm", "https://api.demo.example:6443"),
+            ("from: talos", "https://127.0.0.1:7445"),
+        ] {
+            let text = text.replace("from: talos", source);
+            let parsed = machine_config::parse_and_validate(text.as_bytes()).unwrap();
+            assert_eq!(kube_api_url_for_worker_kubelet(&parsed.config), expected);
+        }
+    }
 }
