@@ -10,6 +10,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use machine_cluster::survey::local_data::LocalData;
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::file::TakeoverFile;
@@ -285,17 +286,31 @@ impl Retirement<'_> {
         }
     }
 
-    /// Repeats the workload checks and records the evictions. Returns `None` if the drain may start.
+    /// Repeats the workload checks, records the evictions, and moves a DNS pod if necessary.
+    /// Returns `None` if the drain may start.
     async fn prepare_drain(&self, kube: &KubeClient) -> Result<Option<StepOutcome>, Failure> {
         let name = &self.args.name;
         let workloads = Box::pin(ClusterWorkloads::read(kube)).await?;
         let findings = workloads.check_drain(name, &self.args.allow_unavailable);
-        let waiting = StepOutcome::waiting_for("the drain cannot start", &findings);
-        if waiting.is_none() {
-            let path = format!("/api/v1/nodes/{name}");
-            kube.patch(&path, &eviction_patch(&workloads, name)).await?;
+        if !findings.is_empty() {
+            return Ok(StepOutcome::waiting_for(
+                "the drain cannot start",
+                &findings,
+            ));
         }
-        Ok(waiting)
+        let path = format!("/api/v1/nodes/{name}");
+        kube.patch(&path, &eviction_patch(&workloads, name)).await?;
+        let Some(dns) = workloads.dns_handover(name, &self.args.allow_unavailable) else {
+            return Ok(None);
+        };
+        kube.patch(&path, &json!({ "spec": { "unschedulable": true } }))
+            .await?;
+        if let Some(pod) = &dns.evict {
+            let path = format!("/api/v1/namespaces/kube-system/pods/{pod}/eviction");
+            let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
+            kube.create(&path, &eviction).await?;
+        }
+        Ok(StepOutcome::waiting_for("moving a DNS pod", &[dns.finding]))
     }
 
     async fn carry_out(&mut self, planned: &PlannedStep) -> Result<StepOutcome, Failure> {

@@ -76,7 +76,9 @@ fn key_facts(file: &ClusterFile, has_stacked_etcd: bool) -> KeyFacts {
             .ca(CaKind::FrontProxy)
             .and_then(|ca| certificate_fingerprint(&ca.issuing_certificate))
             .unwrap_or_default(),
-        token_key_id: pair.and_then(|pair| key_id(&pair.public)).unwrap_or_default(),
+        token_key_id: pair
+            .and_then(|pair| key_id(&pair.public))
+            .unwrap_or_default(),
         additional_token_key_ids: additional.filter_map(key_id).collect(),
         has_imported_encryption: secrets.encryption.imported.is_some(),
     }

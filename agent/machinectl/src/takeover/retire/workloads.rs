@@ -3,6 +3,7 @@
 //! Before the drain, the new machines must work and every evicted pod must fit on another Node.
 //! After the drain, the replacement pods must become ready.
 
+mod dns;
 mod placement;
 pub(crate) mod replacements;
 mod resources;

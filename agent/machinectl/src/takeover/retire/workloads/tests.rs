@@ -311,3 +311,35 @@ fn pods_that_end_on_their_own_are_awaited_only_while_one_is_unready() {
     set_unready(&mut after.pods[1]);
     assert_eq!(after.find_missing(&[]).len(), 1);
 }
+
+#[test]
+fn drain_waits_until_a_dns_pod_is_ready_on_another_node() {
+    let dns = |node: &str, ready: bool| {
+        let mut pod = replica("coredns", node, "0");
+        pod["metadata"]["namespace"] = "kube-system".into();
+        pod["metadata"]["labels"]["k8s-app"] = "kube-dns".into();
+        if !ready {
+            set_unready(&mut pod);
+        }
+        pod
+    };
+    let mut evicted = dns("old", true);
+    evicted["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z".into();
+    // The result is whether to evict a pod, or `None` if the drain may start.
+    for (second, allowed, expected) in [
+        (Some(dns("old", true)), "", Some(true)),
+        (Some(dns("old", true)), "kube-system/coredns", None),
+        (Some(evicted), "", Some(false)),
+        (Some(dns("", false)), "", Some(false)),
+        (Some(dns("new", false)), "", Some(false)),
+        (Some(dns("new", true)), "", None),
+        (None, "", None),
+    ] {
+        let mut cluster = ClusterWorkloads::example();
+        cluster.pods.push(dns("old", true));
+        cluster.pods.extend(second.clone());
+        let handover = cluster.dns_handover("old", &[allowed.to_owned()]);
+        let evicts = handover.map(|handover| handover.evict.is_some());
+        assert_eq!(evicts, expected, "{second:?}");
+    }
+}
