@@ -82,10 +82,12 @@ spec:
             - sh
             - -c
             - |
+              # A pod can continue on a new machine with the same name, so each process has its own ID.
+              read -r client </proc/sys/kernel/random/uuid
               while busybox sleep 2; do
                 # 32 hexadecimal digits are valid Base64.
                 key=$(busybox tr -d - </proc/sys/kernel/random/uuid)
                 busybox timeout 5 busybox wget -qO- --post-data "{\"key\":\"$key\"}" \
                   http://store.default.svc.cluster.local.:2379/v3/kv/put >/dev/null || key=failed
-                busybox timeout 2 busybox wget -qO- "http://192.0.2.1:9000/$NODE/$HOSTNAME/$key"
+                busybox timeout 2 busybox wget -qO- "http://192.0.2.1:9000/$NODE/$client/$key"
               done

@@ -19,7 +19,7 @@ const MAX_INTERRUPTION: Duration = Duration::from_secs(20);
 struct Report {
     at: Instant,
     node: String,
-    pod: String,
+    client: String,
     /// The key, if the store has acknowledged the write.
     key: Option<String>,
 }
@@ -36,7 +36,7 @@ fn receive(mut stream: &TcpStream) -> anyhow::Result<Report> {
     lines.find(String::is_empty);
     stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n")?;
     let words: Vec<_> = request.split([' ', '/']).collect();
-    let [_, _, node, pod, key, ..] = words[..] else {
+    let [_, _, node, client, key, ..] = words[..] else {
         anyhow::bail!("unexpected request {request}");
     };
     if key == "failed" {
@@ -45,7 +45,7 @@ fn receive(mut stream: &TcpStream) -> anyhow::Result<Report> {
     Ok(Report {
         at: Instant::now(),
         node: node.to_owned(),
-        pod: pod.to_owned(),
+        client: client.to_owned(),
         key: (key != "failed").then(|| key.to_owned()),
     })
 }
@@ -95,12 +95,12 @@ impl Workload {
         let (mut last_success, mut longest) = (BTreeMap::new(), (Duration::ZERO, ""));
         for report in &reports {
             // A pod on a new Node can start before kube-proxy has written its rules.
-            if let Some(since) = last_success.get(&report.pod) {
+            if let Some(since) = last_success.get(&report.client) {
                 let gap = test.time_outside_faults(*since..report.at);
                 longest = longest.max((gap, &report.node));
             }
             if report.key.is_some() {
-                last_success.insert(&report.pod, report.at);
+                last_success.insert(&report.client, report.at);
             }
         }
         let keys: Vec<_> = reports.iter().flat_map(|report| &report.key).collect();
