@@ -229,6 +229,7 @@ impl ClusterDefinition {
             apply_merge_patch(&mut document, text_patch(&keys, version));
         }
         default_endpoint_to_virtual_ip(&mut document);
+        list_control_planes_in_takeover(&mut document, shared);
         if !machine.role.is_control_plane() {
             remove_control_plane_fields(&mut document);
         } else if !self.pools.is_empty() {
@@ -377,6 +378,23 @@ pub(super) fn generated_fields(
         render_machine_config_yaml(shared, &NodeHostnameAndRole { hostname, role }, cluster_id);
     let root = yaml::parse(&text, &mut Vec::new()).pop();
     root.unwrap_or_else(|| node_at(GENERATED, YamlValue::Map(Vec::new())))
+}
+
+/// Lists even a single control plane during a takeover. The endpoint then leads to old machines,
+/// which cannot sign a new worker's certificates.
+fn list_control_planes_in_takeover(document: &mut YamlNode, shared: &ClusterGenerationInput) {
+    let field = |name| {
+        document
+            .get("cluster")
+            .and_then(|cluster| cluster.get(name))
+    };
+    if let [address] = shared.control_planes.as_slice()
+        && field("takeover").is_some()
+        && field("controlPlanes").is_none()
+    {
+        let list = node_at(GENERATED, YamlValue::List(vec![text_patch(&[], address)]));
+        apply_merge_patch(document, nest(&["cluster", "controlPlanes"], list));
+    }
 }
 
 pub(super) fn text_patch(keys: &[&str], text: &str) -> YamlNode {

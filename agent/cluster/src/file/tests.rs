@@ -403,3 +403,21 @@ fn schema_has_the_fields_that_the_parser_accepts() {
     }
     assert!(schema["$defs"]["MachineConfig"].get("required").is_none());
 }
+
+#[test]
+fn workers_know_the_only_new_control_plane_during_a_takeover() {
+    let takeover = ", networkAddon: none, takeover: {etcdVersion: '3.7', machines: [{name: old, \
+                    address: 192.0.2.5, role: controlplane}]}";
+    for (settings, expected) in [("", 0), (takeover, 1)] {
+        let text = format!(
+            "config: {{cluster: {{virtualIP: 192.0.2.10, kubernetesVersion: v1.37{settings}}}}}
+machines:
+  cp1: {{role: controlplane, address: 192.0.2.11}}
+  w1: {{role: worker, address: 192.0.2.21}}
+"
+        );
+        for rendered in render_text(&format!("{HEADER}{text}"), &[]).unwrap() {
+            assert_eq!(rendered.config.control_plane_addresses().len(), expected);
+        }
+    }
+}
