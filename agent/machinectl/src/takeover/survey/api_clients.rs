@@ -20,7 +20,7 @@ const CONCURRENT_CONFIG_MAPS: usize = 16;
 const MAX_RESOLVED_NAMES: usize = 16;
 const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `kubeadm` is kubeadm's ClusterConfiguration, or null.
+/// `kubeadm` is kubeadm's ClusterConfiguration, or null. Only the kubelets of `nodes` are queried.
 pub(super) async fn observe(
     kube: &KubeClient,
     nodes: &[LiveNode],

@@ -115,11 +115,16 @@ async fn observe(
     let kubeadm = config_map_value(&kube, "kubeadm-config", "ClusterConfiguration").await?;
     let kubeadm = serde_saphyr::from_str::<Value>(&kubeadm).unwrap_or_default();
     let etcd = Box::pin(observe_etcd::observe(file, settings, survey, &nodes)).await;
+    // While the virtual IP is handed over, kubelets cannot authorize requests, and a wait for
+    // them would prolong the outage.
+    let is_handing_over = settings.section.virtual_ip_released && endpoint_error.is_some();
+    let queried = if is_handing_over { &[][..] } else { &nodes };
+    let clients = Box::pin(api_clients::observe(&kube, queried, &containers, &kubeadm)).await?;
     Ok(LiveCluster {
         etcd: etcd.map_err(Into::into),
         endpoint_addresses: api_clients::resolve(endpoint.host()).await,
         endpoint_error: endpoint_error.map(Into::into),
-        clients: Box::pin(api_clients::observe(&kube, &nodes, &containers, &kubeadm)).await?,
+        clients,
         front_proxy_fingerprints: TrustBundle::from_pem([front_proxy.as_str()]).fingerprints(),
         dns_domain: kubeadm["networking"]["dnsDomain"]
             .as_str()
