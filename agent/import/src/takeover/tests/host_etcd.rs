@@ -381,13 +381,13 @@ fn experimental_flags_are_never_imported_under_their_names() {
 #[test]
 fn durations_in_the_config_file_are_nanoseconds() {
     let text = "backend-batch-interval: 100000000\nexperimental-corrupt-check-time: 60000000000\n\
-                heartbeat-interval: 250\n";
+                max-txn-ops: 250\n";
     assert_eq!(
         etcd_args(&with_settings(text)),
         [
             "backend-batch-interval=100000000ns",
             "corrupt-check-time=60000000000ns",
-            "heartbeat-interval=250"
+            "max-txn-ops=250"
         ]
     );
 }
