@@ -187,7 +187,7 @@ pub(crate) struct CaSection {
     #[serde(default)]
     pub(crate) retired: Vec<String>,
     /// Only for `etcdCA`: the value `kubernetesCA` allows both CAs to have the same key, so that every Kubernetes client certificate also
-    /// has full access to etcd. `machinectl import --takeover` writes this field for such a cluster, and a rotation separates the CAs.
+    /// has full access to etcd. The import of a running cluster writes this field for such a cluster, and a rotation separates the CAs.
     pub(crate) shares_key_with: Option<String>,
 }
 
@@ -201,7 +201,7 @@ pub(crate) struct ServiceAccountSection {
     pub(crate) key: Option<Secret>,
     /// The public key, in PEM.
     pub(crate) public: String,
-    /// Other public keys whose tokens the API servers accept, as consecutive `PUBLIC KEY` blocks in PEM. `machinectl import --takeover`
+    /// Other public keys whose tokens the API servers accept, as consecutive `PUBLIC KEY` blocks in PEM. The import of a running cluster
     /// writes this field if the old cluster trusts several keys. A rotation keeps these keys until you remove them.
     pub(crate) additional_public_keys: Option<String>,
     /// The SHA-256 digests of the public keys that this key has replaced, oldest first. `machinectl rotate start` writes this field.
