@@ -12,7 +12,7 @@ use crate::InputFile;
 use crate::input::ValueOrigin;
 use crate::state::ImportState;
 
-/// Where the old cluster's etcd runs.
+/// The topology of the old cluster's etcd.
 pub(super) enum EtcdPlacement {
     /// In static pods.
     StaticPod,

@@ -94,7 +94,7 @@ fn expand_specifiers(value: &str) -> String {
 }
 
 /// Splits a command line into words, and replaces `${NAME}` and `$NAME` with the variables' values.
-/// For `sh -c`, returns the words of the script.
+/// If the command is `sh -c SCRIPT`, returns the script's words.
 pub(super) fn expand_command(command: &str, variables: &[Assignment]) -> Vec<String> {
     let words = split_words(command);
     if let [shell, option, script, ..] = words.as_slice()

@@ -54,7 +54,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
 }
 
 /// Measures from just before the configs are sent until all control planes are etcd voters and Ready.
-/// With workers, a pod must also have resolved a name.
+/// If the cluster has workers, the measurement also waits for a pod's DNS lookup.
 fn measure_machined(control_planes: &[&str], workers: &[&str]) -> anyhow::Result<Effort> {
     let mut cluster = if workers.is_empty() {
         Cluster::new("bench-join", Backend::Containers, control_planes)?

@@ -69,7 +69,7 @@ pub(super) async fn observe(
     });
     let has_authentication = is_stacked && Box::pin(client.denies_reads(&url)).await?;
     let alarms = client.alarms(&url).await?;
-    // With a CORRUPT alarm, etcd refuses reads. Alarms and authentication block joins.
+    // etcd refuses reads during a CORRUPT alarm. Any alarm, or etcd's authentication, blocks joins.
     let reads_data = alarms.is_empty()
         && !has_authentication
         && nodes
@@ -154,7 +154,7 @@ async fn query_settings(
     url: &str,
     status: &live::EtcdStatus,
 ) -> MemberSettings {
-    // With --listen-client-http-urls, a member serves only gRPC at its client URL.
+    // A member that has --listen-client-http-urls serves only gRPC at its client URL.
     let command = client.command_line(url).await.unwrap_or_default();
     MemberSettings {
         quota_bytes: Some(status.quota_bytes).filter(|bytes| *bytes != 0),

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{CONFLICT_POLICY_ANNOTATION, CONFLICT_POLICY_KEEP_EDITS, SYSTEM_NAMESPACE, config_map};
 
-/// With the value `true`, marks the Node of an old worker that stays in the cluster after a takeover.
+/// The Node label that keeps an old worker in the cluster after a takeover. Its value must be `true`.
 pub const KEEP_WORKER_LABEL: &str = "machined/keep-after-takeover";
 
 /// Returns the ConfigMap that exists from the first join until the old add-ons have been replaced.
