@@ -14,7 +14,7 @@ fn control_plane_of_the_previous_release_keeps_a_revision_from_changing_configs(
         Image::open(previous.as_ref())?,
         TestDir::new("previous-gitops")?,
     );
-    let cluster = ContainerCluster::create(test_dir.path(), &[])?;
+    let cluster = ContainerCluster::create(test_dir.path(), &["--kubernetes-version=v1.37"])?;
     let (file, folder) = (cluster.file(), cluster.folder());
     gen_enrolment(test_dir.path(), &folder, "cp2")?;
     let vm = cluster.boot_vm(&previous, &test_dir, &test_dir.path().join("cp2.enrolment"))?;

@@ -28,10 +28,9 @@ fn upgrade_keeps_a_healthy_version_and_rolls_back_an_unbootable_version() -> any
     // version, or to the minor version only.
     let other = release("other-patch")?;
     let refused = failure_output(home, &["upgrade", &other, "-n", &node], UPGRADE_TIMEOUT)?;
-    ensure!(
-        refused.contains("v1.37.3 is not compatible with this OS image"),
-        "{refused}"
-    );
+    let pinned = std::env::var("KUBERNETES_VERSION")?;
+    let expected = format!("{pinned} is not compatible with this OS image");
+    ensure!(refused.contains(&expected), "{refused}");
 
     let bad = release("no-usr")?;
     let rolled_back = failure_output(home, &["upgrade", &bad, "-n", &node], UPGRADE_TIMEOUT)?;

@@ -4,7 +4,7 @@ go 1.26.3
 
 tool github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2
 
-require github.com/containerd/containerd/v2 v2.4.3
+require github.com/containerd/containerd/v2 v2.4.4
 
 require (
 	cyphar.com/go-pathrs v0.2.5 // indirect
@@ -21,6 +21,7 @@ require (
 	github.com/cilium/ebpf v0.17.3 // indirect
 	github.com/cloudflare/circl v1.6.3 // indirect
 	github.com/containerd/btrfs/v2 v2.0.0 // indirect
+	github.com/containerd/callscreen v0.1.0 // indirect
 	github.com/containerd/cgroups/v3 v3.1.3 // indirect
 	github.com/containerd/console v1.0.5 // indirect
 	github.com/containerd/containerd/api v1.12.0 // indirect

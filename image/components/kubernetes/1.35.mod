@@ -224,3 +224,8 @@ replace (
 	k8s.io/pod-security-admission => k8s.io/pod-security-admission v0.35.12
 	k8s.io/sample-apiserver => k8s.io/sample-apiserver v0.35.12
 )
+
+tool (
+	k8s.io/kubernetes/cmd/kubeadm
+	k8s.io/kubernetes/cmd/kubectl
+)

@@ -222,3 +222,8 @@ replace (
 	k8s.io/sample-apiserver => k8s.io/sample-apiserver v0.36.8
 	k8s.io/streaming => k8s.io/streaming v0.36.8
 )
+
+tool (
+	k8s.io/kubernetes/cmd/kubeadm
+	k8s.io/kubernetes/cmd/kubectl
+)

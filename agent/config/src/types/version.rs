@@ -27,7 +27,7 @@ impl KubernetesVersion {
     pub const NEWEST: Self = Self {
         major: 1,
         minor: Self::NEWEST_MINOR,
-        patch: 3,
+        patch: 4,
     };
 
     /// Parses a version without a patch number, such as `v1.37`. The patch number is that of

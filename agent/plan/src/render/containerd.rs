@@ -43,9 +43,9 @@ pub fn containerd_files(
     let mut text = main_config(settings, cni_bin_dirs(config));
     // The passwords have their own file, because the machine API can read the main config.
     let credentials = egress::host_credentials_file(secrets);
-    if let Some(file) = &credentials {
-        text.insert_str(0, &format!("imports = [{}]\n", quote(&file.path)));
-    }
+    // Without `imports`, containerd would let add-ons' files in /etc/containerd/conf.d override the config.
+    let imports = credentials.as_ref().map(|file| quote(&file.path));
+    text.insert_str(0, &format!("imports = [{}]\n", imports.unwrap_or_default()));
     let text = with_extra_config(&runtime_handlers(facts), text);
     let text = with_extra_config(&settings.extra_config, text);
     let mut files = vec![RenderedFile::world_readable(CONFIG_PATH, text)];
@@ -129,9 +129,14 @@ fn main_config(settings: &ContainerdSettings, bin_dirs: [&str; 2]) -> String {
     };
     let bin_dirs = bin_dirs.map(quote).join(", ");
     // Otherwise a power cut soon after a pull leaves empty files in an image that counts as complete.
-    // The setting bypasses the transfer plugin, so a config for that plugin turns it off.
+    // The setting bypasses the transfer plugin, so a config for that plugin moves the sync there.
     let plugins = settings.extra_config.get("plugins");
     let sync_pulls = plugins.is_none_or(|plugins| plugins.get(TRANSFER_PLUGIN).is_none());
+    let transfer_sync = if sync_pulls {
+        String::new()
+    } else {
+        format!("\n[plugins.\"{TRANSFER_PLUGIN}\"]\nsync_fs = true\n")
+    };
     let disable_apparmor = !settings.app_armor;
     format!(
         r#"version = 4
@@ -165,7 +170,7 @@ runtime_type = "io.containerd.runc.v2"
 
 [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc.options]
 SystemdCgroup = true
-"#
+{transfer_sync}"#
     )
 }
 
@@ -271,12 +276,16 @@ mod tests {
     }
 
     #[test]
-    fn pulls_are_synced_unless_the_config_uses_the_transfer_plugin() {
+    fn pulls_are_synced_by_the_transfer_plugin_if_the_config_uses_it() {
         let mut settings = ContainerdSettings::default();
         assert!(main_config(&settings, CNI_DIRS).contains("image_pull_with_sync_fs = true"));
         let plugins = json!({ TRANSFER_PLUGIN: { "max_concurrent_downloads": 9 } });
         settings.extra_config.insert("plugins".to_owned(), plugins);
-        assert!(main_config(&settings, CNI_DIRS).contains("image_pull_with_sync_fs = false"));
+        let text = with_extra_config(&settings.extra_config, main_config(&settings, CNI_DIRS));
+        assert!(text.contains("image_pull_with_sync_fs = false"));
+        let transfer = &text.parse::<Table>().unwrap()["plugins"][TRANSFER_PLUGIN];
+        assert_eq!(transfer["sync_fs"].as_bool(), Some(true));
+        assert_eq!(transfer["max_concurrent_downloads"].as_integer(), Some(9));
     }
 
     #[test]
