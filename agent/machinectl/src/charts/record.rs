@@ -176,3 +176,29 @@ impl Chart {
             .replace(REDACTED, &REDACTED.replace('<', "\\u003c"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_of_an_earlier_release_keeps_its_generated_password() {
+        let archive = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../node/tests/stored/6031845d/state-lib-machined.tar.zst"
+        );
+        let file = "lib/machined/ledger/0000000003.generation";
+        let mut tar = std::process::Command::new("tar");
+        let stored = tar.args(["--zstd", "-xOf", archive, file]).output();
+        let stored = String::from_utf8(stored.unwrap().stdout).unwrap();
+        // The config follows the file's checksum and the generation's metadata.
+        let records = ChartRecord::all_in(stored.splitn(3, '\n').nth(2).unwrap());
+        let [record] = &records[..] else {
+            panic!("expected one record, but found {}", records.len());
+        };
+        let chart = Chart::decode(record).unwrap();
+        let secret = &chart.content.objects[0];
+        assert_eq!(secret.body["stringData"]["password"], "NjVWyNOuJZvWEjWD");
+        assert!(secret.generated.contains_key(".stringData.password"));
+    }
+}

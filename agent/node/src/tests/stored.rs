@@ -9,6 +9,7 @@ use std::sync::Arc;
 use machine_plan::etcd::membership::MemberId;
 
 use crate::ledger::{BootstrapState, Ledger};
+use crate::network::tunnel::key::TunnelPrivateKey;
 use crate::testing::{Scratch, kubernetes_version};
 
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/10840ad");
@@ -24,9 +25,9 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
     open_ledger(&copy)
 }
 
-/// Unpacks the ledger of a machine whose keys were rotated into `folder`, and opens it.
-fn rotated_ledger(folder: &Path) -> Arc<Ledger> {
-    real::unpack("../b68e271b/state-lib-machined.tar.zst", folder);
+/// Unpacks the state that the release with this commit has stored into `folder`, and opens its ledger.
+fn ledger_of(release: &str, folder: &Path) -> Arc<Ledger> {
+    real::unpack(&format!("../{release}/state-lib-machined.tar.zst"), folder);
     open_ledger(&folder.join("lib/machined/ledger"))
 }
 
@@ -80,19 +81,23 @@ fn version_1_ledger_keeps_generations_bootstrap_state_and_etcd_membership() {
 
 #[test]
 fn ledgers_written_by_earlier_releases_load_without_losing_record_fields() {
-    for release in ["9005063", "8e6b4cd4", "b68e271b"] {
+    for (release, generations) in [
+        ("9005063", 2),
+        ("8e6b4cd4", 2),
+        ("b68e271b", 2),
+        ("6031845d", 3),
+    ] {
         let scratch = Scratch::new();
-        let archive = format!("../{release}/state-lib-machined.tar.zst");
-        real::unpack(&archive, scratch.path());
+        let ledger = ledger_of(release, scratch.path());
         let folder = scratch.path().join("lib/machined/ledger");
         let stored = |name: &str| -> serde_json::Value {
             serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap()
         };
-        let ledger = open_ledger(&folder);
         assert_eq!(ledger.unreadable_files(), Vec::<String>::new(), "{release}");
+        let expected: Vec<_> = (1..=generations).map(|n| (n, "confirmed")).collect();
         let generations = ledger.list_generations().into_iter();
         let states: Vec<_> = generations.map(|(g, s)| (g.number, s.as_str())).collect();
-        assert_eq!(states, [(1, "confirmed"), (2, "confirmed")], "{release}");
+        assert_eq!(states, expected, "{release}");
         assert!(ledger.active_config().unwrap().bundle.secrets.is_some());
         let bootstrap = ledger.bootstrap_operation().unwrap().unwrap();
         assert_eq!(bootstrap.state, BootstrapState::Done, "{release}");
@@ -121,7 +126,7 @@ fn ledgers_written_by_earlier_releases_load_without_losing_record_fields() {
 #[test]
 fn stored_rotation_stays_finished_and_replaces_the_retired_keys_of_a_config() {
     let scratch = Scratch::new();
-    let ledger = rotated_ledger(scratch.path());
+    let ledger = ledger_of("b68e271b", scratch.path());
     assert_eq!(ledger.key_rotation().unfinished().count(), 0);
     let read = |name: &str| std::fs::read(format!("{STORED}/../b68e271b/{name}")).unwrap();
     let in_force = machine_config::parse_secrets_file(&read("secrets.yaml")).unwrap();
@@ -140,4 +145,20 @@ fn stored_rotation_stays_finished_and_replaces_the_retired_keys_of_a_config() {
             assert_eq!(used, expected, "{kind}");
         }
     }
+}
+
+#[test]
+fn stored_tunnel_key_and_chart_are_kept() {
+    let scratch = Scratch::new();
+    let active = ledger_of("6031845d", scratch.path())
+        .active_config()
+        .unwrap();
+    let manifests = active.bundle.config.extra_manifests().concat();
+    assert!(manifests.contains("NjVWyNOuJZvWEjWD"));
+    let key =
+        TunnelPrivateKey::load_or_generate(&scratch.path().join("lib/machined/wireguard.key"));
+    assert_eq!(
+        key.unwrap().public_key().unwrap().to_string(),
+        "PyISUt7KDREZ/YxQA5Z2zM30kv8ZgRvaZBH04z4+oFw="
+    );
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use machine_plan::etcd::operation::{EtcdOperationKind, RecoverySource};
 use sha2::{Digest, Sha256};
 
-use super::{STORED, ledger, rotated_ledger};
+use super::{STORED, ledger, ledger_of};
 use crate::etcd::data::EtcdDataDir;
 use crate::ledger::Ledger;
 use crate::testing::control_plane::{ControlPlane, etcd_program, etcd_tool, reroot, stdout_of};
@@ -88,20 +88,37 @@ async fn control_plane_with_rotated_keys_starts_on_its_stored_etcd_data() {
     let scratch = Scratch::new();
     let folder = reroot(scratch.path(), "/var/lib/etcd");
     unpack("../b68e271b/etcd.tar.zst", Path::new(&folder));
-    let ledger = rotated_ledger(scratch.path());
+    let ledger = ledger_of("b68e271b", scratch.path());
     Box::pin(assert_stored_objects_are_readable(scratch, &ledger)).await;
 }
 
 #[tokio::test]
 async fn control_plane_with_rotated_keys_recovers_from_its_stored_snapshot() {
     let scratch = Scratch::new();
-    let ledger = rotated_ledger(scratch.path());
+    let ledger = ledger_of("b68e271b", scratch.path());
     Box::pin(assert_snapshot_is_recovered(
         scratch,
         ledger,
         "../b68e271b/etcd.db.zst",
     ))
     .await;
+}
+
+#[tokio::test]
+async fn control_plane_with_a_chart_starts_on_its_stored_etcd_data() {
+    let scratch = Scratch::new();
+    let folder = reroot(scratch.path(), "/var/lib/etcd");
+    unpack("../6031845d/etcd.tar.zst", Path::new(&folder));
+    let ledger = ledger_of("6031845d", scratch.path());
+    Box::pin(assert_stored_objects_are_readable(scratch, &ledger)).await;
+}
+
+#[tokio::test]
+async fn control_plane_with_a_chart_recovers_from_its_stored_snapshot() {
+    let scratch = Scratch::new();
+    let ledger = ledger_of("6031845d", scratch.path());
+    let snapshot = "../6031845d/etcd.db.zst";
+    Box::pin(assert_snapshot_is_recovered(scratch, ledger, snapshot)).await;
 }
 
 async fn assert_snapshot_is_recovered(scratch: Scratch, ledger: Arc<Ledger>, file: &str) {
