@@ -3,6 +3,7 @@
 pub mod api_states;
 pub mod audit_log;
 pub mod digest;
+pub mod list;
 pub mod minor_version;
 pub mod os_version;
 pub mod stable_text;

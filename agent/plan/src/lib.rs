@@ -24,7 +24,7 @@
 //! - [`pki`]: one machine's state in a rotation of the CAs and the service account key.
 //! - [`storage`]: disk selection, the partition layout, the RAID1 mirror and encryption.
 //! - [`health`]: probe results, health snapshots, and the rule and timeouts for automatic rollback.
-//! - [`formats`]: version numbers, digests, timestamps, YAML parsing, and the state names and
+//! - [`formats`]: version numbers, digests, timestamps, lists, YAML parsing, and the state names and
 //!   phrases that clients parse.
 //!
 //! The crate is pure: it does no I/O and reads neither the clock nor the environment, so the same

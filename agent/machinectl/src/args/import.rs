@@ -168,12 +168,13 @@ pub struct ImportKubeadmArgs {
     /// parent of this directory.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub manifests: Option<PathBuf>,
-    /// With --takeover, if etcd runs as a service: your copy of the directory of the API server's --etcd-cafile, such as
-    /// /etc/ssl/etcd/ssl. To move etcd to the new control planes, it must contain the CA's key as ca-key.pem or ca.key.
+    /// Directory with etcd's certificates, for a takeover of an etcd that runs as a systemd service. Pass a copy of the directory that
+    /// holds the API server's --etcd-cafile, such as /etc/ssl/etcd/ssl. To move etcd to the new control planes, the directory must
+    /// contain the CA's key as ca-key.pem or ca.key.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub etcd_dir: Option<PathBuf>,
-    /// With --takeover, if etcd runs as a service on the control planes: your copy of /etc/etcd.env, of etcd's systemd unit, or of its
-    /// YAML config file.
+    /// File with etcd's settings, for a takeover of an etcd that runs as a systemd service on the control planes. Pass a copy of
+    /// /etc/etcd.env, of etcd's systemd unit, or of etcd's YAML config file.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub etcd_config: Option<PathBuf>,
     /// The output directory and the cluster secrets.

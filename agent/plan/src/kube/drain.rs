@@ -14,6 +14,7 @@ use serde::Serialize;
 pub use limits::{DEFAULT_MAX_GRACE, DrainLimits, OnApiError, VOLUME_DETACH_TIMEOUT};
 pub use pod::{NodePod, PodId, drain_warnings};
 
+use crate::formats::list::short_list;
 use crate::formats::stable_text::DRAIN_PROGRESS_PREFIX;
 
 /// Pods that reach the node this long after the first listing are still evicted, because the
@@ -78,7 +79,7 @@ impl DrainTracker {
         self.first_listed.get_or_insert(now);
         if !added.is_empty() {
             let names: Vec<_> = added.iter().map(|pod| pod.id.to_string()).collect();
-            self.report(format!("pods to evict: {}", abbreviated(&names)));
+            self.report(format!("pods to evict: {}", short_list(&names)));
             drain_warnings(&added, self.limits.max_grace)
                 .into_iter()
                 .for_each(|warning| self.report(warning));
@@ -146,7 +147,7 @@ impl DrainTracker {
         if !volumes.is_empty() {
             self.report(format!(
                 "waiting for volumes to detach from the drained node: {}",
-                abbreviated(&volumes)
+                short_list(&volumes)
             ));
         }
         self.volumes = volumes;
@@ -239,14 +240,14 @@ impl DrainTracker {
         Some(match error {
             _ if !drain.left.is_empty() => format!(
                 "drain timed out after {seconds} s; pods still on the node: {}",
-                abbreviated(&drain.left)
+                short_list(&drain.left)
             ),
             Some(error) => {
                 format!("drain gave up after {seconds} s, because API requests fail: {error}")
             }
             None if !drain.volumes.is_empty() => format!(
                 "drain timed out after {seconds} s; volumes still attached: {}",
-                abbreviated(&drain.volumes)
+                short_list(&drain.volumes)
             ),
             None => "done: all pods were evicted".to_owned(),
         })
@@ -270,16 +271,6 @@ impl DrainTracker {
         if self.reported.insert(event.clone()) {
             self.events.push(event);
         }
-    }
-}
-
-fn abbreviated(names: &[String]) -> String {
-    const MAX_NAMES: usize = 5;
-    match names.split_at_checked(MAX_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => {
-            format!("{} and {} more", first.join(", "), rest.len())
-        }
-        _ => names.join(", "),
     }
 }
 

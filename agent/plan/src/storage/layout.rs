@@ -22,7 +22,8 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 // The sizes that `image/tree/usr/lib/repart.d` gives the volumes on a single disk.
-const MIN_ETCD_BYTES: u64 = 3 * GIB;
+/// The smallest etcd volume on a system disk.
+pub const MIN_ETCD_BYTES: u64 = 3 * GIB;
 const MAX_ETCD_BYTES: u64 = 16 * GIB;
 const MIN_STATE_BYTES: u64 = 2 * GIB;
 const STATE_BYTES_PER_ETCD_BYTE: u64 = 10;
@@ -105,6 +106,21 @@ pub struct PartitionExtent {
     pub size: u64,
 }
 
+/// Returns the size of the etcd volume, if both system volumes share `free_bytes`.
+#[must_use]
+pub fn etcd_bytes(free_bytes: u64) -> u64 {
+    let share = free_bytes / (STATE_BYTES_PER_ETCD_BYTE + 1) / MIB * MIB;
+    share.clamp(MIN_ETCD_BYTES, MAX_ETCD_BYTES)
+}
+
+/// Returns the space that both system volumes need for an etcd volume of at least `bytes`, or `None`
+/// if no etcd volume is that large.
+#[must_use]
+pub fn free_bytes_for_etcd(bytes: u64) -> Option<u64> {
+    (bytes <= MAX_ETCD_BYTES)
+        .then(|| bytes.max(MIN_ETCD_BYTES).next_multiple_of(MIB) * (STATE_BYTES_PER_ETCD_BYTE + 1))
+}
+
 /// Places the volumes of a mirror, in the order of [`SystemVolume::ALL`], between the end of the OS
 /// slots and the end of the smaller disk. Returns `None` if they do not fit.
 ///
@@ -116,8 +132,7 @@ pub fn mirrored_etcd_and_state_extents(
 ) -> Option<[PartitionExtent; 2]> {
     let start = slots_end.next_multiple_of(MIB);
     let free = (disk_bytes - disk_bytes / 100).checked_sub(start)? / MIB * MIB;
-    let share = free / (STATE_BYTES_PER_ETCD_BYTE + 1) / MIB * MIB;
-    let etcd = share.clamp(MIN_ETCD_BYTES, MAX_ETCD_BYTES);
+    let etcd = etcd_bytes(free);
     let state = free.checked_sub(etcd)?;
     (state >= MIN_STATE_BYTES).then_some([
         PartitionExtent { start, size: etcd },

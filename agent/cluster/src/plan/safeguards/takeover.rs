@@ -12,7 +12,7 @@ mod old_etcd;
 mod security;
 mod settings;
 
-use std::fmt::Display;
+use machine_plan::formats::list::short_list;
 
 use super::{Findings, Review};
 use crate::plan::{Action, Blocker, BlockerKind, Plan};
@@ -144,16 +144,6 @@ fn comparison_failure(takeover: &TakeoverSurvey) -> Option<&QueryError> {
             live.etcd.as_ref().err()
         }
         Ok(_) => None,
-    }
-}
-
-/// Joins the first few names, and counts the rest.
-fn short_list(names: &[impl Display]) -> String {
-    const SHOWN: usize = 5;
-    let shown: Vec<_> = names.iter().take(SHOWN).map(ToString::to_string).collect();
-    match names.len() - shown.len() {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 

@@ -11,6 +11,7 @@ mod resources;
 use std::collections::BTreeSet;
 
 use machine_cluster::kube_objects::{is_machined_node, is_static_pod, items, name_of, text};
+use machine_plan::formats::list::short_list;
 use serde_json::Value;
 
 use crate::failure::Failure;
@@ -119,7 +120,7 @@ impl ClusterWorkloads {
         (!unserved.is_empty()).then(|| WorkloadFinding {
             message: format!(
                 "the DaemonSet {name} has no ready pod on the new Node {}",
-                abbreviate(&unserved)
+                short_list(&unserved)
             ),
             workload: Some(name),
         })
@@ -251,15 +252,6 @@ fn namespace_of(object: &Value) -> &str {
 
 fn qualified_name(object: &Value) -> String {
     format!("{}/{}", namespace_of(object), name_of(object))
-}
-
-fn abbreviate(names: &[&str]) -> String {
-    match names.split_at_checked(3) {
-        Some((first, rest)) if !rest.is_empty() => {
-            format!("{} and {} more", first.join(", "), rest.len())
-        }
-        _ => names.join(", "),
-    }
 }
 
 #[cfg(test)]

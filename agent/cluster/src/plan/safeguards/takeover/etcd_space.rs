@@ -1,6 +1,7 @@
 //! Compares etcd's database with the space that a new control plane has for it.
 
 use machine_plan::render::ETCD_DATA_DIR;
+use machine_plan::storage::layout::{MIN_ETCD_BYTES, etcd_bytes, free_bytes_for_etcd};
 
 use super::{Blocker, BlockerKind, Survey, TakeoverSurvey, blocker, short_list};
 use crate::survey::SurveyedMachine;
@@ -10,11 +11,6 @@ const GIB: u64 = 1 << 30;
 
 /// The boot partition and the two OS slots, as in `image/disk.sh`.
 const OS_BYTES: u64 = 5162 * MIB;
-/// The limits of the etcd partition, as in `image/tree/usr/lib/repart.d`.
-const MIN_PARTITION_BYTES: u64 = 3 * GIB;
-const MAX_PARTITION_BYTES: u64 = 16 * GIB;
-/// Within its limits, the etcd partition gets one part in this many of the remaining space.
-const PARTITION_SHARE: u64 = 11;
 /// The space for the write-ahead log and for the file system's own data.
 const RESERVE_BYTES: u64 = 512 * MIB;
 
@@ -40,7 +36,7 @@ pub(super) fn check(survey: &Survey, takeover: &TakeoverSurvey) -> Vec<Blocker> 
 
 /// Warns if the database does not fit the smallest partition, and a system disk's size is unknown.
 pub(super) fn warning(survey: &Survey, takeover: &TakeoverSurvey) -> Option<String> {
-    let need = SpaceNeed::of(takeover).filter(|need| need.bytes() > MIN_PARTITION_BYTES)?;
+    let need = SpaceNeed::of(takeover).filter(|need| need.bytes() > MIN_ETCD_BYTES)?;
     let unknown: Vec<_> = joining_machines(survey)
         .filter(|machine| matches!(space_of(machine, takeover), Space::UnknownSystemDisk))
         .map(|machine| &machine.name)
@@ -55,7 +51,7 @@ pub(super) fn warning(survey: &Survey, takeover: &TakeoverSurvey) -> Option<Stri
     };
     Some(format!(
         "the etcd partition of {subject} may have only {} MiB, but {}; {}",
-        MIN_PARTITION_BYTES / MIB,
+        MIN_ETCD_BYTES / MIB,
         need.describe(),
         need.remedy()
     ))
@@ -88,8 +84,8 @@ impl SpaceNeed {
     }
 
     fn remedy(&self) -> String {
-        let system_disk = if self.bytes() <= MAX_PARTITION_BYTES {
-            let bytes = OS_BYTES + self.bytes().max(MIN_PARTITION_BYTES) * PARTITION_SHARE;
+        let system_disk = if let Some(free) = free_bytes_for_etcd(self.bytes()) {
+            let bytes = OS_BYTES + free;
             format!("a system disk of at least {} GiB, or ", bytes.div_ceil(GIB))
         } else {
             String::new()
@@ -131,8 +127,7 @@ fn space_of(machine: &SurveyedMachine, takeover: &TakeoverSurvey) -> Space {
         .filter(|erased| ["install", "mirror"].contains(&erased.reason))
         .filter_map(|erased| erased.max_bytes);
     disk_sizes.min().map_or(Space::UnknownSystemDisk, |bytes| {
-        let share = bytes.saturating_sub(OS_BYTES) / PARTITION_SHARE;
-        Space::AtMost(share.clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES))
+        Space::AtMost(etcd_bytes(bytes.saturating_sub(OS_BYTES)))
     })
 }
 
@@ -147,13 +142,7 @@ mod tests {
             let value = words.find_map(|word| word.strip_prefix(key)).unwrap();
             value.trim_end_matches('G').parse().unwrap()
         };
-        let etcd = include_str!("../../../../../../image/tree/usr/lib/repart.d/50-etcd.conf");
-        let state = include_str!("../../../../../../image/tree/usr/lib/repart.d/60-state.conf");
         let disk = include_str!("../../../../../../image/disk.sh");
-        assert_eq!(number(etcd, "SizeMinBytes=") * GIB, MIN_PARTITION_BYTES);
-        assert_eq!(number(etcd, "SizeMaxBytes=") * GIB, MAX_PARTITION_BYTES);
-        let weights = number(state, "Weight=") / number(etcd, "Weight=");
-        assert_eq!(weights + 1, PARTITION_SHARE);
         let slot = number(disk, "slot=") + number(disk, "tree=");
         assert_eq!((number(disk, "esp=") + 2 * slot + 2) * MIB, OS_BYTES);
     }

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine_cluster::kube_objects::{items, name_of, text};
+use machine_plan::formats::list::short_list;
 use machine_plan::kube::pod_placement::pod_matches_node;
 use serde_json::{Value, json};
 
 use super::resources::Resources;
 use super::{
-    ClusterWorkloads, abbreviate, is_placeholder, is_ready, is_terminating, namespace_of, node_of,
+    ClusterWorkloads, is_placeholder, is_ready, is_terminating, namespace_of, node_of,
     qualified_name,
 };
 
@@ -108,7 +109,7 @@ fn describe_obstacles(obstacles: &BTreeMap<String, Vec<&str>>) -> String {
     }
     let reasons: Vec<_> = obstacles
         .iter()
-        .map(|(why, nodes)| format!("{why} ({})", abbreviate(nodes)))
+        .map(|(why, nodes)| format!("{why} ({})", short_list(nodes)))
         .collect();
     reasons.join(", ")
 }
