@@ -59,12 +59,12 @@ demo-cluster backend:
 # Everything that needs no VM. Run it before each commit.
 [group('test')]
 check: native setup
-    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters namespaces
+    @.ci/phases.py lint rooms test-binaries binaries unit provider-tests adapters components
 
 # `check`, `check-arm64`, and the default tests on container machines and booted machines. CI runs this.
 [group('test')]
 test: native setup
-    @.ci/phases.py lint rooms check-arm64 test-binaries binaries unit provider-tests adapters namespaces test-images containers bios booted
+    @.ci/phases.py lint rooms check-arm64 test-binaries binaries unit provider-tests adapters components test-images containers bios booted
 
 # Runs an end-to-end suite, or one test of it, and records the result. Without arguments, lists the suites and their results.
 [group('test')]
@@ -106,9 +106,9 @@ provider-tests:
 adapters: nextest prometheus secrets-tools helm
     image/programs.sh cargo nextest run {{ without_e2e }} --profile adapters
 
-# Tests real agents and control planes in network namespaces. Needs root.
+# Tests the image build with an official Kubernetes archive.
 [group('parts of check')]
-namespaces filter="": (e2e-namespaces filter)
+components: (run-suite "components" "components")
 
 # Runs the planner's cluster simulation for COUNT schedules. SIM_SEED replays one schedule, and SIM_FIRST sets the first.
 [group('more checks')]
@@ -252,25 +252,18 @@ qemu:
 
 # The end-to-end suites. `just e2e` lists every recipe named e2e-*, and reads its comment as: what it tests | needs | duration.
 
-# diagnostics and version skew with a mock kubelet, and the components; part of `check` | root | 3 min
-[private]
-e2e-namespaces filter="": (run-suite "namespaces" filter)
-
-# with a mock kubelet: CA rotation, sixteen months, rollouts, conformance tests without pods | root | several hours
-[private]
-e2e-namespaces-long filter="": secrets-tools helm (conformance-suite-for filter) (run-suite "namespaces-long" filter)
-
-# clusters of containers that form, split, reset and upgrade, and a short soak test; part of `test` | root | 30 min
+# clusters of containers that form, split, reset and upgrade, diagnostics, and a short soak test; part of `test` | root | 30 min
 [private]
 e2e-containers filter="": image default-releases secrets-tools (run-suite "containers" filter)
 
-# container machines: reboots and rollouts under requests, `apply`, charts, backups, keys, registries, and MetalLB | root, Go | 2 h
+# container machines: reboots and rollouts under requests, `apply`, charts, backups, CA rotation, sixteen months, registries, and MetalLB | root, Go | several hours
 [private]
 e2e-containers-long filter="": image secrets-tools helm && (run-suite "containers-long" filter "--no-capture" (cache / "current-image") (justfile_directory() / "target/releases-containers"))
     @.ci/tool docker-registry >/dev/null
     @bash -c '. image/lib.sh; need_packages slirp4netns; command -v busybox >/dev/null || need_packages busybox' containers-long
     just addon-for {{ quote(filter) }} flux; just addon-for {{ quote(filter) }} metallb
-    FAULTY="damaged kubelet-crashes" MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/releases.sh target/releases-containers 0.0.1
+    @filter={{ quote(filter) }}; [[ ${filter:-conformance} != *conformance* ]] || just conformance-suite-for ""
+    FAULTY="damaged kubelet-crashes" MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/releases.sh target/releases-containers 0.0.1 0.0.2
 
 # first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 30 min
 [private]
@@ -327,10 +320,17 @@ e2e-previous-release $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): binaries
 e2e-previous-gitops $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): image qemu
     image=$(qemu-tests/earlier-image.sh 0.0.1); PREVIOUS_IMAGE=$image just run-suite previous-gitops previous_release_gitops --no-capture
 
+# a rollout to three control planes, from a release that does not seal rollout records | QEMU, 14 GB of RAM, the Git history | 3 h
+[private]
+e2e-previous-rollout $EARLIER_COMMIT="8e6b4cd4": binaries qemu
+    MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_VERSION=0.0.2 image/release.sh target/releases-current/0.0.2.release
+    image=$(qemu-tests/earlier-image.sh 0.0.1); agent=$(qemu-tests/earlier-agent.sh); PREVIOUS_MACHINECTL="${agent%/*}/machinectl" \
+        just run-suite previous-rollout previous_release_rollout --no-capture "$image" "$PWD/target/releases-current"
+
 # an encrypted mirror from the first release with mirrors: upgrade and rollback | QEMU, the Git history | 1 h
 [private]
 e2e-previous-disks: test-images
-    image=$(EARLIER_COMMIT=b68e271b qemu-tests/earlier-image.sh 0.0.0); just run-suite previous-disks "" --no-capture "$image"
+    export EARLIER_COMMIT=b68e271b; image=$(qemu-tests/earlier-image.sh 0.0.0); just run-suite previous-disks "" --no-capture "$image"
 
 # takes over clusters that kubeadm has created, with workloads, power cuts, kills, refusals and an undo | root, Go | 90 min
 [private]
@@ -345,18 +345,18 @@ e2e-takeover $FILTER="" $MACHINED_BINARY=(bin / "machined"): image
 
 # the Terraform provider from its archive: a cluster's life, faults, and a VM with a seed | root, QEMU, OpenTofu or micromamba | 20 min
 [private]
-e2e-terraform $FILTER="": provider secrets-tools
+e2e-terraform $FILTER="": provider secrets-tools image
     @.ci/tool tofu >/dev/null
     @bash -c '. image/lib.sh; need_packages unzip' terraform
-    @[ "$FILTER" = netns_terraform ] || just image qemu
+    @[ "$FILTER" = terraform ] || just qemu
     PROVIDER_MIRROR="$PWD/target/provider" just run-suite terraform "$FILTER" --no-capture
 
 # metadata of five clouds against mocks; the filters `cloud_init` and `daemon` boot no VM | root, QEMU, Go | 25 min
 [private]
-e2e-clouds $FILTER="":
+e2e-clouds $FILTER="": image
     @.ci/tool ec2-metadata-mock >/dev/null
     @bash -c '. image/lib.sh; need_packages xorriso; command -v busybox >/dev/null || need_packages busybox' clouds
-    @[[ $FILTER == cloud_init* || $FILTER == daemon* ]] || just image qemu
+    @[[ $FILTER == cloud_init* || $FILTER == daemon* ]] || just qemu
     root=$(image/peer/cloud-init.sh); CLOUD_INIT_ROOT=$root just run-suite clouds "$FILTER"
 
 # the arm64 image: install, extensions, upgrade, rollback, a mirror, and a mixed cluster | root, QEMU, Linux 6.7 | 2 h
@@ -386,10 +386,11 @@ e2e-secure-boot: binaries qemu nextest
     MACHINED_BINARY={{ quote(bin) }}/machined image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
         'qemu-tests/releases.sh "$0" 0.0.1 && just run-suite stories-secure "" "" "$MACHINED_IMAGE" "$0"' "$PWD/target/releases-signed"
 
-# a GPU, LVM and gVisor through reboots and an upgrade, and an extension that crashes the kernel | QEMU | 30 min
+# a GPU, LVM and gVisor through reboots and an upgrade, an extension that crashes the kernel, and rollouts of an extension | QEMU | 2 h
 [private]
 e2e-extensions filter="": image qemu
-    MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/crash
+    MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/{crash,marker-1}
+    image/extension.sh qemu-tests/extensions/marker-2 "{{ current_image }}/kit" target/test-extensions/newer >/dev/null
     MACHINED_EXTENSIONS="$PWD/target/test-extensions" just run-suite extensions {{ quote(filter) }}
 
 # ZFS through an upgrade and a rollback, and the drivers of real GPUs, with Secure Boot | root, QEMU | 75 min
@@ -426,25 +427,26 @@ e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", `date +%s`): image
     # Batches of 25 runs keep each test well below an hour.
     for ((left = RUNS; left > 0; left -= 25, NETNS_SEED += 25)); do NETNS_RUNS=$((left < 25 ? left : 25)) just run-suite kills "" --no-capture; done
 
-# adapters, namespaces, containers and one booted machine on each older Kubernetes minor version | root, QEMU | 45 min a version
+# adapters, containers and one booted machine on each older Kubernetes minor version | root, QEMU | 45 min a version
 [private]
 e2e-minors *minors="1.36 1.35":
-    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces e2e-containers stories-minor; done
+    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters components e2e-containers stories-minor; done
 
-# rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, in namespaces and on one or two booted machines | root, QEMU | 2 to 3 h
+# rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, on one or two container machines and booted machines | root, QEMU | 2 to 3 h
 [private]
-e2e-crossing: secrets-tools && (run-suite-from-1-35 "stories-crossing")
-    OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just run-suite namespaces-minors
+e2e-crossing $FILTER="": secrets-tools
+    [[ $FILTER == minors ]] || just run-suite-from-1-35 crossing "$FILTER"
+    [[ ${FILTER:-minors} != minors ]] || just qemu run-suite-from-1-35 stories-crossing
 
-# the same on four booted machines, under requests | QEMU, 18 GB of RAM | 3 to 6 h
+# the same in one rollout to five container machines, under requests; a stage's name runs the whole test | root | 30 min
 [private]
-e2e-crossing-ha filter="": (run-suite-from-1-35 "stories-crossing-ha" filter)
+e2e-crossing-ha filter="": (run-suite-from-1-35 "crossing-ha" "crossing")
 
-# only the Kubernetes upgrade of crossing-ha | QEMU, 18 GB of RAM | 2 h
+# only the Kubernetes upgrade of crossing-ha | root | 20 min
 [private]
-e2e-raising-ha filter="": binaries qemu
+e2e-raising-ha filter="": binaries
     image=$(MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 image/build.sh); \
-        just run-suite stories-raising-ha {{ quote(filter) }} "" "$image"
+        just run-suite raising-ha crossing "" "$image"
 
 # Kubernetes' conformance tests that have not passed on this image; FOCUS selects by name | root, QEMU, 10 GB of RAM | 3 h
 [private]
@@ -452,7 +454,7 @@ e2e-conformance $FOCUS="": (conformance-suite-for "") image qemu
     @.ci/tool docker-registry >/dev/null
     CONFORMANCE_RESULTS="{{ cache }}/conformance" just run-suite conformance "" --no-capture
 
-# A phase of `test`. Like `namespaces`, it records no result, so that `test` leaves the checkout unchanged.
+# A phase of `test`. It records no result, so that `test` leaves the checkout unchanged.
 [private]
 alias booted := e2e-booted
 
@@ -475,7 +477,9 @@ stories-secure: (e2e "secure-boot")
 [private]
 stories-dist *filter: (e2e "dist" filter)
 [private]
-namespaces-long filter="": (e2e "namespaces-long" filter)
+namespaces filter="": (e2e "containers" filter)
+[private]
+namespaces-long filter="": (e2e "containers-long" filter)
 [private]
 storage: (e2e "s3")
 [private]
@@ -501,7 +505,7 @@ run-suite suite $FILTER="" options="" $MACHINED_IMAGE=(cache / "current-image") 
 
 # Runs a profile on an image with Kubernetes 1.35 and etcd 3.6, and a release that has the newest versions too.
 [private]
-run-suite-from-1-35 suite filter="": binaries qemu
+run-suite-from-1-35 suite filter="": binaries
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \
         image/release.sh target/releases-minors/0.0.1.release
     image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.35 ETCD_MINOR=3.6 image/build.sh); \

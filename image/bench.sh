@@ -7,20 +7,17 @@ here=$(dirname "$(readlink -f "$0")")
 MACHINED_BINARY=$(readlink -f "$1") MACHINECTL=$(readlink -f "$2")
 shift 2
 export MACHINED_BINARY MACHINECTL IMAGE_SCRIPTS=$here MACHINED=$MACHINED_BINARY
-# What runs on machines made of namespaces.
 "$here/../.ci/setup" tests
-# Only parts that boot machines, or weigh one, need the image.
+# These parts run on the host and need no image.
 for part in "${@:-ready}"; do
-    case $part in ready | boot | encryption | upgrade | tunnel | containers | configs | gitops | pools | login | join | load | sizes)
-        need_packages binutils erofs-utils zstd
-        need_qemu
-        MACHINED_IMAGE=$("$here/build.sh")
-        export MACHINED_IMAGE
-        break
-        ;;
-    esac
+    case $part in agents | terraform | secrets) continue ;; esac
+    need_packages binutils erofs-utils zstd
+    case " ${*:-ready} " in *" ready "* | *" boot "* | *" encryption "* | *" upgrade "* | *" tunnel "*) need_qemu ;; esac
+    MACHINED_IMAGE=$("$here/build.sh")
+    export MACHINED_IMAGE
+    break
 done
-if [[ " ${*:-upgrade} " =~ \ (upgrade|containers)\  ]]; then
+if [[ " ${*:-upgrade} " =~ \ (upgrade|containers|rollout)\  ]]; then
     export MACHINED_RELEASES=$here/../target/releases-bench
     MACHINED_VERSION=0.0.1 "$here/release.sh" "$MACHINED_RELEASES/0.0.1.release"
 fi

@@ -221,7 +221,11 @@ pub fn gen_config(home: &Path, folder: &str, args: &[&str]) -> anyhow::Result<Pa
     let mut words = vec!["gen", "config", "-o", &path];
     // Match the version of the test binaries and the image, because the tests also run against
     // older minor versions.
-    let version = std::env::var("KUBERNETES_VERSION").ok();
+    let mut version = std::env::var("KUBERNETES_VERSION").ok();
+    // An earlier release may have another patch version.
+    if std::env::var_os("EARLIER_COMMIT").is_some() {
+        version = version.and_then(|full| Some(full.rsplit_once('.')?.0.to_owned()));
+    }
     words.extend(version.iter().flat_map(|v| ["--kubernetes-version", v]));
     machinectl(home, &[&words, args].concat(), 30)?;
     Ok(out)
@@ -298,4 +302,12 @@ pub fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
             "{variable} must be set to the path of the {name} under test: run `just test`"
         )
     })
+}
+
+/// Returns the path of one of this package's programs.
+pub(crate) fn harness_program(name: &str) -> anyhow::Result<PathBuf> {
+    // Cargo puts the programs beside the benchmark, and one directory above the tests.
+    let mut directory = std::env::current_exe()?;
+    while directory.pop() && directory.ends_with("deps") {}
+    Ok(directory.join(name))
 }

@@ -52,11 +52,6 @@ impl<'a> ContainerCluster<'a> {
         kubectl(&self.kubeconfig(), args, 300)
     }
 
-    /// Returns the path of `cluster.yaml`.
-    pub fn file(&self) -> String {
-        self.folder().join("cluster.yaml").display().to_string()
-    }
-
     /// Replaces the first occurrence of `old` in `cluster.yaml`.
     pub fn edit_file(&self, old: &str, new: &str) -> anyhow::Result<()> {
         let text = std::fs::read_to_string(self.file())?;

@@ -1,6 +1,5 @@
 //! Support library for the end-to-end tests. It provides QEMU VMs and container machines that run
-//! real images and, in `netns`, machines built from Linux namespaces. It uses only the binaries of the
-//! code under test.
+//! real images. It uses only the binaries of the code under test.
 
 mod architecture;
 mod bays;

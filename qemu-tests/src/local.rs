@@ -86,6 +86,11 @@ impl<'a> LocalCluster<'a> {
         self.home.join("machinectl/clusters").join(self.name)
     }
 
+    /// Returns the path of `cluster.yaml`.
+    pub fn file(&self) -> String {
+        self.folder().join("cluster.yaml").display().to_string()
+    }
+
     /// Counts a machine's reboots since its QEMU process started, from the kernel's message in the
     /// console log.
     pub fn count_reboots(&self, machine: &str) -> anyhow::Result<usize> {

@@ -5,11 +5,8 @@ use std::panic::resume_unwind;
 use std::path::Path;
 
 use anyhow::Context;
-use qemu_tests::conformance::{Results, Suite, on_booted, on_namespaces};
-use qemu_tests::netns::Backend;
+use qemu_tests::conformance::{Results, Suite, on_booted, on_containers};
 use qemu_tests::{Image, emulated};
-
-const MOCK: Backend = Backend::Mock(env!("CARGO_BIN_EXE_node-double"));
 
 #[test]
 fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
@@ -27,7 +24,7 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
     let wanted = tests.len();
     tests.retain(|test| !results.has_passed(test));
     eprintln!("{} of {wanted} tests have not passed yet", tests.len());
-    // Under emulation, run the tests that need no pods in network namespaces. An emulated API
+    // Under emulation, run the tests that need no pods on a container machine. An emulated API
     // server would be the bottleneck for all tests, and its five-minute compaction interval takes
     // half an hour.
     let without_pods = suite.without_pods()?;
@@ -39,7 +36,7 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
             if api.is_empty() {
                 Ok(())
             } else {
-                on_namespaces(MOCK, &["cp1"], &suite, &api, &results)
+                on_containers(&["cp1"], &suite, &api, &results)
             }
         });
         let rest = if rest.is_empty() {

@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::{Cluster, Net, VIRTUAL_IP};
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn virtual_ip_fails_over_to_a_machine_with_a_ready_api_server() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("container-endpoint", Containers, &ALL)?;
+    let mut cluster = Cluster::with_virtual_ip("container-endpoint", &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;

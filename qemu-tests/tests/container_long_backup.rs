@@ -6,7 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use serde_json::Value;
 
@@ -14,7 +13,7 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn scheduled_etcd_backup_restores_a_cluster_that_lost_quorum() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("container-backup", Containers, &ALL)?;
+    let mut cluster = Cluster::new("container-backup", &ALL)?;
     cluster.add_to_configs("cluster", "  etcd: {backup: {interval: 15m, keep: 3}}\n")?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
@@ -107,7 +106,7 @@ fn scheduled_etcd_backup_restores_a_cluster_that_lost_quorum() -> anyhow::Result
 /// before the restore, and again afterwards if the operator overrides the check.
 #[test]
 fn restoring_a_snapshot_from_before_a_key_rotation_needs_the_old_key() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-copy-key", Containers, &["cp1"])?;
+    let mut cluster = Cluster::bootstrapped("container-copy-key", &["cp1"])?;
     let at = cluster.node_argument("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 300)?;

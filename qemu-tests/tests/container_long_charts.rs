@@ -1,7 +1,6 @@
 //! Tests the Helm charts of a cluster file with the real `helm`, `sops` and kube-apiserver.
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::{Repository, SecretsFormat, put};
 
@@ -29,7 +28,7 @@ const SETTINGS: &str =
     "-n apps get configmap settings --ignore-not-found -o jsonpath={.data.host},{.data.token}";
 
 fn bootstrapped(test_name: &str) -> anyhow::Result<(Cluster, Repository)> {
-    let mut cluster = Cluster::new(test_name, Containers, &["cp1", "cp2"])?;
+    let mut cluster = Cluster::new(test_name, &["cp1", "cp2"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;

@@ -2,7 +2,6 @@
 //! and `age`.
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::{Repository, SecretsFormat, put};
 use serde_json::{Value, json};
@@ -30,7 +29,7 @@ const W2: &str = "  w2: {role: worker, address: 192.0.2.16}\n";
 /// Bootstraps three control planes and a worker with one command. cp4 and w2 stay powered off.
 fn bootstrapped(test_name: &str) -> anyhow::Result<(Cluster, Repository)> {
     let control_planes = ["cp1", "cp2", "cp3", "cp4"];
-    let mut cluster = Cluster::with_workers(test_name, Containers, &control_planes, &["w1", "w2"])?;
+    let mut cluster = Cluster::with_workers(test_name, &control_planes, &["w1", "w2"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
@@ -326,12 +325,7 @@ fn apply_with_kills(repo: &Repository, markers: &[&str]) -> anyhow::Result<()> {
 #[test]
 fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
     let all = ["cp1", "w1", "w2"];
-    let mut cluster = Cluster::with_workers(
-        "container-cluster-file-kills",
-        Containers,
-        &all[..1],
-        &all[1..],
-    )?;
+    let mut cluster = Cluster::with_workers("container-cluster-file-kills", &all[..1], &all[1..])?;
     let repo = cluster.repository_from_configs()?;
     cluster.power_on(&all)?;
     let markers = ["==> cp1: enrol", "==> cp1: bootstrap", "==> w2: enrol"];
@@ -374,7 +368,7 @@ fn apply_finishes_after_being_killed_in_each_phase() -> anyhow::Result<()> {
 #[test]
 fn one_confirmed_apply_bootstraps_dedicated_etcd_and_a_control_plane() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::with_dedicated_etcd("container-cluster-file-etcd", Containers, &["e1"], &["cp1"])?;
+        Cluster::with_dedicated_etcd("container-cluster-file-etcd", &["e1"], &["cp1"])?;
     let repo = cluster.repository_from_configs()?;
     cluster.power_on(&["e1", "cp1"])?;
     let (code, shown) = repo.answer_prompt("apply --bootstrap", "no")?;
@@ -394,8 +388,7 @@ fn one_confirmed_apply_bootstraps_dedicated_etcd_and_a_control_plane() -> anyhow
 
 #[test]
 fn machine_ca_is_rotated_in_a_sops_file_without_a_context() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::with_workers("container-cluster-file-ca", Containers, &["cp1"], &["w1"])?;
+    let mut cluster = Cluster::with_workers("container-cluster-file-ca", &["cp1"], &["w1"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;
@@ -443,7 +436,7 @@ fn closed_gate_holds_a_reboot_until_it_opens() -> anyhow::Result<()> {
     const SAN: &str = "certSANs: [old.example], ";
     const ROLLOUT: &str =
         "rollout: {waitFor: ['configmaps/storage -n default .data.state=healthy']}\n";
-    let mut cluster = Cluster::new("container-cluster-file-gate", Containers, &["cp1"])?;
+    let mut cluster = Cluster::new("container-cluster-file-gate", &["cp1"])?;
     let repo = cluster.repository(SecretsFormat::Sops)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     let (only_cp1, _) = text.split_once("  cp2:").context("the file lacks cp2")?;

@@ -4,7 +4,6 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::put;
 
@@ -22,7 +21,7 @@ const BUSY_THREADS_PER_CPU: usize = 4;
 
 #[test]
 fn virtual_ip_stays_put_under_bursts_of_cpu_and_api_load() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("container-endpoint-load", Containers, &ALL)?;
+    let mut cluster = Cluster::with_virtual_ip("container-endpoint-load", &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;

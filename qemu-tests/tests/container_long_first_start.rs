@@ -2,14 +2,13 @@
 //! write-ahead log, and before it wrote the first entry.
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const LOG_NAME: &str = "0000000000000000-0000000000000000.wal";
 const EMPTY_LOG: &[u8] = include_bytes!("../../agent/node/src/etcd/empty.wal");
 
 fn bootstrap_from_empty_log(run_as: &str, cut_power: bool) -> anyhow::Result<()> {
-    let mut cluster = Cluster::new(&format!("container-log-{run_as}"), Containers, &["cp1"])?;
+    let mut cluster = Cluster::new(&format!("container-log-{run_as}"), &["cp1"])?;
     cluster.add_to_configs("cluster", &format!("  etcd: {{runAs: {run_as}}}\n"))?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;

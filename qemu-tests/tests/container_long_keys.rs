@@ -4,14 +4,13 @@
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn encryption_key_rotation_keeps_secrets_readable_on_all_control_planes() -> anyhow::Result<()> {
-    let cluster = Cluster::bootstrapped("container-keys", Containers, &ALL)?;
+    let cluster = Cluster::bootstrapped("container-keys", &ALL)?;
     cluster.until_settled(&ALL)?;
     check_secrets_readable_everywhere(&cluster, "before")?;
     for step in ["learned", "used"] {

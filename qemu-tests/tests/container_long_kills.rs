@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::Context;
 use qemu_tests::Deadline;
 use qemu_tests::Random;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
@@ -41,7 +40,7 @@ fn joins_survive_kills_and_power_cuts() -> anyhow::Result<()> {
 
 fn run(seed: u64) -> anyhow::Result<()> {
     let mut random = Random(seed);
-    let mut cluster = Cluster::new("container-kills", Containers, &ALL)?;
+    let mut cluster = Cluster::new("container-kills", &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     let at = cluster.node_argument("cp1")?;

@@ -5,12 +5,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 #[test]
 fn two_rotations_with_leftover_next_secrets_give_three_sets_of_cas() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("container-rotation-twice", Containers, &["cp1"])?;
+    let mut cluster = Cluster::with_virtual_ip("container-rotation-twice", &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 240)?;

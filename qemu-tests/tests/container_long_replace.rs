@@ -4,7 +4,6 @@
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const INITIAL_MACHINES: [&str; 3] = ["cp1", "cp2", "cp3"];
@@ -12,7 +11,7 @@ const INITIAL_MACHINES: [&str; 3] = ["cp1", "cp2", "cp3"];
 #[test]
 fn control_plane_can_be_replaced_under_the_same_or_a_new_name() -> anyhow::Result<()> {
     let names = ["cp1", "cp2", "cp3", "cp4"];
-    let mut cluster = Cluster::new("container-replace", Containers, &names)?;
+    let mut cluster = Cluster::new("container-replace", &names)?;
     cluster.power_on(&INITIAL_MACHINES)?;
     cluster.enrol(&INITIAL_MACHINES)?;
     cluster.bootstrap("cp1", 180)?;

@@ -5,7 +5,6 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::{Cluster, Load, Net};
 use qemu_tests::{CommandOutput, Deadline, run_quietly};
 
@@ -13,7 +12,7 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn control_plane_reboots_in_turn_lose_no_api_requests() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-rolling", Containers, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-rolling", &ALL)?;
     for name in ALL {
         let at = cluster.node_argument(name)?;
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
@@ -47,7 +46,7 @@ fn control_plane_reboots_in_turn_lose_no_api_requests() -> anyhow::Result<()> {
 
 #[test]
 fn concurrent_reboot_requests_reboot_one_control_plane_at_a_time() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-at-once", Containers, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-at-once", &ALL)?;
     cluster.until_settled(&ALL)?;
     let mut remaining = ALL.to_vec();
     let mut lock_rejections = 0;
@@ -126,7 +125,7 @@ fn request_reboots_concurrently<'a>(
 
 #[test]
 fn an_api_server_ends_before_its_etcd_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-etcd-restart", Containers, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-etcd-restart", &ALL)?;
     let at = cluster.node_argument("cp2")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 180)?;

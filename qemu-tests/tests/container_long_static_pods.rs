@@ -2,12 +2,11 @@
 //! server since its start and therefore deletes no pod.
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 #[test]
 fn bad_flag_is_reverted_after_a_power_cut_and_an_agent_kill() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-bad-flag", Containers, &["cp1"])?;
+    let mut cluster = Cluster::bootstrapped("container-bad-flag", &["cp1"])?;
     let at = cluster.node_argument("cp1")?;
     let flag = "\ncluster:\n  apiServer: {extraArgs: {audit-log-path: /proc/audit.log}}\n";
     let config = cluster.edit_config("cp1", "\ncluster:\n", flag)?;
@@ -37,8 +36,7 @@ fn bad_flag_is_reverted_after_a_power_cut_and_an_agent_kill() -> anyhow::Result<
 /// The outdated etcd keeps running here, so a kubelet restart alone would not help.
 #[test]
 fn etcd_is_recovered_on_a_control_plane_that_booted_without_quorum() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::bootstrapped("container-recover-after-boot", Containers, &["cp1", "cp2"])?;
+    let mut cluster = Cluster::bootstrapped("container-recover-after-boot", &["cp1", "cp2"])?;
     let at = cluster.node_argument("cp1")?;
     cluster.cut_power("cp2")?;
     cluster.cut_power("cp1")?;
@@ -64,8 +62,7 @@ fn etcd_is_recovered_on_a_control_plane_that_booted_without_quorum() -> anyhow::
 /// The other control plane does not help, because cp1's kubelet uses the local API server.
 #[test]
 fn tried_config_is_reverted_while_the_local_api_server_hangs() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::bootstrapped("container-try-api-server", Containers, &["cp1", "cp2"])?;
+    let mut cluster = Cluster::bootstrapped("container-try-api-server", &["cp1", "cp2"])?;
     let at = cluster.node_argument("cp1")?;
     let flag = "\ncluster:\n  apiServer: {extraArgs: {v: '1'}}\n";
     let config = cluster.edit_config("cp1", "\ncluster:\n", flag)?;

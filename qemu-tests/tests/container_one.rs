@@ -4,7 +4,6 @@
 //! that an add-on deleted by a user is not recreated.
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::put;
 
@@ -27,7 +26,7 @@ const SUBNET_AND_ROLE: &str =
 #[test]
 fn single_node_cluster_survives_an_agent_kill_and_a_power_cut() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::with_gen_config_args("container-one", Containers, &["cp1"], &OVERLAPPING_SUBNETS)?;
+        Cluster::with_gen_config_args("container-one", &["cp1"], &OVERLAPPING_SUBNETS)?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;

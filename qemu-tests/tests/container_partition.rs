@@ -3,7 +3,6 @@
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::{Cluster, LocalEtcdctl};
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
@@ -14,7 +13,7 @@ const TRIES: u32 = 3;
 
 #[test]
 fn partitioned_etcd_leader_accepts_no_writes_and_catches_up_afterwards() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-partition", Containers, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-partition", &ALL)?;
     let mut found = None;
     // An election can happen between any two requests.
     cluster.until(

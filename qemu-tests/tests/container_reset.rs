@@ -3,7 +3,6 @@
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
@@ -36,7 +35,7 @@ fn kubectl(cluster: &Cluster, command: &str) -> anyhow::Result<String> {
 
 #[test]
 fn pending_reboot_survives_agent_restart_and_reset_removes_member_and_node() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrapped("container-reset", Containers, &ALL)?;
+    let mut cluster = Cluster::bootstrapped("container-reset", &ALL)?;
     let (at, manifest) = (
         cluster.node_argument("cp1")?,
         cluster.home().join("held.yaml"),

@@ -6,7 +6,6 @@
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ETCD: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
@@ -15,8 +14,7 @@ const ALL: [&str; 5] = ["etcd1", "etcd2", "etcd3", "cp1", "cp2"];
 
 #[test]
 fn cluster_with_dedicated_etcd_machines_survives_member_loss_and_reboots() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::with_dedicated_etcd("container-role", Containers, &ETCD, &CONTROL_PLANES)?;
+    let mut cluster = Cluster::with_dedicated_etcd("container-role", &ETCD, &CONTROL_PLANES)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     bootstrap_etcd_then_kubernetes(&mut cluster)?;

@@ -2,14 +2,13 @@
 //! to reboot itself.
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ALL: [&str; 2] = ["cp1", "w1"];
 
 #[test]
 fn rollout_finishes_although_the_only_control_plane_reboots() -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_workers("container-rollout", Containers, &["cp1"], &["w1"])?;
+    let mut cluster = Cluster::with_workers("container-rollout", &["cp1"], &["w1"])?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;

@@ -1,7 +1,6 @@
 //! Tests settings against the image's own programs: the components' checks, networkd and udev.
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 use qemu_tests::{Repository, SecretsFormat, put};
 
@@ -52,7 +51,7 @@ const COMPONENTS: &str = "systemctl show -P InvocationID kubelet; cat /etc/kuber
 
 #[test]
 fn components_refuse_their_settings_before_anything_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("container-settings", Containers, &["cp1"])?;
+    let mut cluster = Cluster::new("container-settings", &["cp1"])?;
     let repo = cluster.repository(SecretsFormat::Age)?;
     let text = CLUSTER_FILE.replace("VERSION", &std::env::var("KUBERNETES_VERSION")?);
     put(&repo.path("cluster.yaml"), &text)?;

@@ -5,14 +5,13 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::ensure;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
 #[test]
 fn three_control_planes_form_a_cluster_after_one_bootstrap() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("container-three", Containers, &ALL)?;
+    let mut cluster = Cluster::new("container-three", &ALL)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     let started = Instant::now();

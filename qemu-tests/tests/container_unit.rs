@@ -3,7 +3,6 @@
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
-use qemu_tests::netns::Backend::Containers;
 use qemu_tests::netns::Cluster;
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
@@ -11,7 +10,7 @@ const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 #[test]
 fn etcd_members_run_as_systemd_units_can_join_crash_leave_and_rejoin() -> anyhow::Result<()> {
     let as_units = ["--etcd-run-as", "unit"];
-    let mut cluster = Cluster::with_gen_config_args("container-unit", Containers, &ALL, &as_units)?;
+    let mut cluster = Cluster::with_gen_config_args("container-unit", &ALL, &as_units)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;

@@ -2,12 +2,12 @@
 //! has its own result, so an interrupted run can be resumed.
 
 mod booted;
-mod namespaces;
+mod containers;
 mod results;
 mod run;
 mod suite;
 
 pub use booted::on_booted;
-pub use namespaces::on_namespaces;
+pub use containers::on_containers;
 pub use results::Results;
 pub use suite::{Suite, Test};

@@ -1,19 +1,17 @@
-//! Shifts the clock of a program and of all processes that it forks. Programs read the time through
-//! the vDSO, which is mapped into their own memory, so this module patches the vDSO to add an
-//! offset. The effect resembles a suspend: the wall clock and the boot time advance, but no
-//! monotonic deadline expires. File timestamps still use the host's time.
+//! Shifts the clocks of machines and of the operator's commands. Programs read the time through the
+//! vDSO, which is mapped into their own memory, so this module patches the vDSO to add an offset. The
+//! effect resembles a suspend: the wall clock and the boot time advance, but no monotonic deadline
+//! expires. File timestamps still use the host's time. The program `shift-clock` patches each new process.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
-use nix::sys::ptrace;
-use nix::unistd::Pid;
+use anyhow::{Context, ensure};
 use object::read::elf::ElfFile64;
 use object::{Endianness, Object, ObjectSymbol};
-use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+use crate::command::harness_program;
 
 /// Machine code that replaces the vDSO's functions. Each function makes the real system call and
 /// adds the offset stored in the last eight bytes.
@@ -41,57 +39,64 @@ const REPLACEMENTS: [(&str, usize); 3] = [
     ("__vdso_time", 56),
 ];
 
-/// Builds a command for `program` whose process stops before its first instruction until [`resume`]
-/// is called. `double` is the binary whose `wait` subcommand calls [`exec_stopped`].
-pub fn command(double: &str, program: &str) -> Command {
-    let mut command = Command::new(double);
-    command.args(["wait", program]);
-    command
+/// A cluster's clock. The default is the host's clock, which cannot be shifted.
+#[derive(Debug, Clone, Default)]
+pub struct Clock(Option<ShiftedClock>);
+
+#[derive(Debug, Clone)]
+struct ShiftedClock {
+    program: PathBuf,
+    /// The file with the number of seconds that the clock is ahead of the host's.
+    offset_file: PathBuf,
 }
 
-/// Replaces this process with the program, stopped under ptrace. Returns only on failure.
-pub fn exec_stopped(words: &[&str]) -> anyhow::Result<ExitCode> {
-    let [program, words @ ..] = words else {
-        bail!("no program");
-    };
-    ptrace::traceme().context("enable ptrace for this process")?;
-    let why = Command::new(program).args(words).exec();
-    Err(why).with_context(|| format!("start {program}"))
-}
-
-/// Resumes a stopped process with its clock `ahead` seconds ahead. Must be called by the thread
-/// that spawned the process.
-pub fn resume(pid: u32, ahead: i64) -> anyhow::Result<()> {
-    let raw = i32::try_from(pid)?;
-    let id = rustix::process::Pid::from_raw(raw).context("invalid process ID")?;
-    // NOWAIT leaves the exit status for the code that later waits for the process.
-    let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
-    let status =
-        waitid(WaitId::Pid(id), options)?.context("waitid returned no status for the process")?;
-    if status.exited() || status.killed() {
-        return Ok(());
+impl Clock {
+    /// Creates a clock that has the host's time, and keeps its offset in the directory `home`.
+    pub(super) fn shiftable(home: &Path) -> anyhow::Result<Self> {
+        let offset_file = home.join("clock-offset");
+        crate::put(&offset_file, "0")?;
+        Ok(Self(Some(ShiftedClock {
+            program: harness_program("shift-clock")?,
+            offset_file,
+        })))
     }
-    let moved = Vdso::open(&pid.to_string()).and_then(|vdso| vdso.patch(ahead));
-    ptrace::detach(Pid::from_raw(raw), None).context("resume the process")?;
-    moved
+
+    /// Returns the command prefix that runs a program and its descendants with this clock.
+    pub(super) fn prefix(&self) -> Vec<String> {
+        let paths = self.0.iter().flat_map(|c| [&c.program, &c.offset_file]);
+        paths.map(|path| path.display().to_string()).collect()
+    }
+
+    /// Advances the clock for programs that start from now on, and returns the new offset.
+    pub(super) fn advance(&self, seconds: i64) -> anyhow::Result<i64> {
+        let clock = self.0.as_ref().context("clock shifting is not enabled")?;
+        let offset = read_offset(&clock.offset_file)? + seconds;
+        let next = clock.offset_file.with_extension("next");
+        crate::put(&next, &offset.to_string())?;
+        std::fs::rename(next, &clock.offset_file)?;
+        Ok(offset)
+    }
 }
 
-/// Shifts this process's clock. The process must still be single-threaded.
-pub fn shift_self(ahead: i64) -> anyhow::Result<()> {
-    Vdso::open("self")?.patch(ahead)
+fn read_offset(file: &Path) -> anyhow::Result<i64> {
+    Ok(std::fs::read_to_string(file)?.parse()?)
 }
 
-/// Sets a new offset for every visible process whose vDSO is patched, including forked children.
-pub fn shift_all(ahead: i64) -> anyhow::Result<()> {
-    for entry in std::fs::read_dir("/proc")?.flatten() {
-        let name = entry.file_name();
-        let number = |name: &&str| name.parse::<u32>().is_ok();
-        let Some(pid) = name.to_str().filter(number) else {
-            continue;
-        };
-        // Skip processes that have exited, and kernel threads, which have no vDSO.
-        if let Ok(vdso) = Vdso::open(pid) {
-            vdso.update_offset(ahead)?;
+/// Shifts the clock of a process that is stopped before its first instruction.
+pub fn shift_new_process(pid: i32, offset_file: &Path) -> anyhow::Result<()> {
+    Vdso::open(&Path::new("/proc").join(pid.to_string()))?.patch(read_offset(offset_file)?)
+}
+
+/// Sets a new offset for all processes of a machine, which share the user namespace of its PID 1.
+pub(super) fn shift_machine(init_pid: u32, offset: i64) -> anyhow::Result<()> {
+    let namespace = std::fs::read_link(format!("/proc/{init_pid}/ns/user"))?;
+    for process in std::fs::read_dir("/proc")?.flatten().map(|e| e.path()) {
+        if std::fs::read_link(process.join("ns/user")).is_ok_and(|own| own == namespace) {
+            let shifted = Vdso::open(&process).and_then(|vdso| vdso.update_offset(offset));
+            // A process may exit at any time.
+            if process.join("exe").exists() && shifted.is_err() {
+                Vdso::open(&process)?.update_offset(offset)?;
+            }
         }
     }
     Ok(())
@@ -105,8 +110,8 @@ struct Vdso {
 }
 
 impl Vdso {
-    fn open(pid: &str) -> anyhow::Result<Self> {
-        let maps = std::fs::read_to_string(format!("/proc/{pid}/maps"))?;
+    fn open(process: &Path) -> anyhow::Result<Self> {
+        let maps = std::fs::read_to_string(process.join("maps"))?;
         let line = maps.lines().find(|line| line.ends_with("[vdso]"));
         let range = line.and_then(|line| line.split(' ').next()?.split_once('-'));
         let (start, end) = range.context("the process has no vDSO")?;
@@ -116,10 +121,7 @@ impl Vdso {
         );
         let mut image = vec![0; usize::try_from(end - start)?];
         let mut file = File::options();
-        let file = file
-            .read(true)
-            .write(true)
-            .open(format!("/proc/{pid}/mem"))?;
+        let file = file.read(true).write(true).open(process.join("mem"))?;
         file.read_exact_at(&mut image, start)?;
         Ok(Self { file, start, image })
     }

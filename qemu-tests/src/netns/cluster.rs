@@ -4,15 +4,14 @@ mod unmanaged;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use super::balancer::Balancer;
+use super::clock::Clock;
 use super::net::{ENDPOINT, Net};
 use super::node::Node;
-use super::programs::{Backend, Balancer, NodeBinaries};
 use crate::command::{gen_config, gen_enrolment, run_quietly};
 use crate::deadline::Deadline;
 use crate::put;
@@ -26,21 +25,20 @@ pub struct Cluster {
     nodes: Vec<Node>,
     balancer: Option<Balancer>,
     pub(super) documents: PathBuf,
-    pub(super) programs: NodeBinaries,
+    pub(super) clock: Clock,
     shop: TestDir,
     net: Net,
 }
 
 impl Cluster {
     /// Creates powered-off control planes and their configs, behind a load balancer.
-    pub fn new(test_name: &str, backend: Backend<'_>, names: &[&str]) -> anyhow::Result<Self> {
-        Self::with_gen_config_args(test_name, backend, names, &[])
+    pub fn new(test_name: &str, names: &[&str]) -> anyhow::Result<Self> {
+        Self::with_gen_config_args(test_name, names, &[])
     }
 
     /// Like [`Self::new`], with extra arguments for `gen config`.
     pub fn with_gen_config_args(
         test_name: &str,
-        backend: Backend<'_>,
         names: &[&str],
         extra_args: &[&str],
     ) -> anyhow::Result<Self> {
@@ -53,13 +51,12 @@ impl Cluster {
             &control_plane_list,
         ];
         let words = [&words[..], extra_args].concat();
-        Self::generate(test_name, backend, names, &words)?.with_balancer(0..names.len())
+        Self::generate(test_name, names, &words)?.with_balancer(0..names.len())
     }
 
     /// Creates control planes followed by workers.
     pub fn with_workers(
         test_name: &str,
-        backend: Backend<'_>,
         control_planes: &[&str],
         workers: &[&str],
     ) -> anyhow::Result<Self> {
@@ -76,12 +73,7 @@ impl Cluster {
             "--workers",
             &working,
         ];
-        let cluster = Self::generate(
-            test_name,
-            backend,
-            &[control_planes, workers].concat(),
-            &words,
-        )?;
+        let cluster = Self::generate(test_name, &[control_planes, workers].concat(), &words)?;
         cluster.with_balancer(0..control_planes.len())
     }
 
@@ -98,7 +90,6 @@ impl Cluster {
     /// forwards to the control planes.
     pub fn with_dedicated_etcd(
         test_name: &str,
-        backend: Backend<'_>,
         etcd: &[&str],
         control_planes: &[&str],
     ) -> anyhow::Result<Self> {
@@ -107,15 +98,11 @@ impl Cluster {
         let words = ["--endpoint", &endpoint, "--etcd-nodes", &at];
         let words = [&["--control-planes", &control_plane_list], &words[..]].concat();
         let names = [etcd, control_planes].concat();
-        Self::generate(test_name, backend, &names, &words)?.with_balancer(etcd.len()..names.len())
+        Self::generate(test_name, &names, &words)?.with_balancer(etcd.len()..names.len())
     }
 
     /// Like [`Self::new`], but with a virtual IP instead of a load balancer.
-    pub fn with_virtual_ip(
-        test_name: &str,
-        backend: Backend<'_>,
-        names: &[&str],
-    ) -> anyhow::Result<Self> {
+    pub fn with_virtual_ip(test_name: &str, names: &[&str]) -> anyhow::Result<Self> {
         let control_plane_list = node_list(names, 0);
         let words = [
             "--virtual-ip",
@@ -123,38 +110,26 @@ impl Cluster {
             "--control-planes",
             &control_plane_list,
         ];
-        Self::generate(test_name, backend, names, &words)
+        Self::generate(test_name, names, &words)
     }
 
-    fn generate(
-        test_name: &str,
-        backend: Backend<'_>,
-        names: &[&str],
-        words: &[&str],
-    ) -> anyhow::Result<Self> {
-        let (programs, shop, net) = (
-            NodeBinaries::from_env(backend)?,
-            TestDir::new(test_name)?,
-            Net::new()?,
-        );
+    fn generate(test_name: &str, names: &[&str], words: &[&str]) -> anyhow::Result<Self> {
+        let (shop, net) = (TestDir::new(test_name)?, Net::new()?);
         let home = shop.path();
         let args = ["--name", "demo", "--node-subnets", "192.0.2.0/24"];
         let documents = gen_config(home, "demo", &[&args, words].concat())?;
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let bundle = gen_enrolment(home, &documents, name)?;
-            nodes.push(Node::new(
-                &programs,
-                home,
-                (name, &address(index)),
-                &bundle,
-            )?);
+            let mut node = Node::new(home, name, &address(index))?;
+            node.enrolment_bundle = String::from_utf8(bundle)?;
+            nodes.push(node);
         }
         Ok(Self {
             nodes,
             balancer: None,
             documents,
-            programs,
+            clock: Clock::default(),
             shop,
             net,
         })
@@ -162,12 +137,8 @@ impl Cluster {
 
     /// Creates a running cluster: bootstraps the first machine and waits until all machines have
     /// joined.
-    pub fn bootstrapped(
-        test_name: &str,
-        backend: Backend<'_>,
-        names: &[&str],
-    ) -> anyhow::Result<Self> {
-        let mut cluster = Self::new(test_name, backend, names)?;
+    pub fn bootstrapped(test_name: &str, names: &[&str]) -> anyhow::Result<Self> {
+        let mut cluster = Self::new(test_name, names)?;
         cluster.power_on(names)?;
         cluster.enrol(names)?;
         cluster.bootstrap(names[0], 180)?;
@@ -226,16 +197,6 @@ impl Cluster {
         node.with_context(|| format!("no machine {name}"))
     }
 
-    /// Returns a machine together with the network and the binaries that it needs.
-    fn node_with_environment(
-        &mut self,
-        name: &str,
-    ) -> anyhow::Result<(&mut Node, &Net, &NodeBinaries)> {
-        let node = self.nodes.iter_mut().find(|node| node.name == name);
-        let node = node.with_context(|| format!("no machine {name}"))?;
-        Ok((node, &self.net, &self.programs))
-    }
-
     /// Starts a single ARP lookup for a powered-off machine, which fails after 5 s. Connections to
     /// the machine during that time fail with the lookup, even if the machine has been powered on
     /// since.
@@ -257,16 +218,15 @@ impl Cluster {
     /// Powers on the named machines.
     pub fn power_on(&mut self, names: &[&str]) -> anyhow::Result<()> {
         for name in names {
-            let (node, net, programs) = self.node_with_environment(name)?;
-            node.power_on(net, programs)?;
+            let clock = self.clock.clone();
+            self.node(name)?.power_on(&clock)?;
         }
         Ok(())
     }
 
     /// Cuts a machine's power.
     pub fn cut_power(&mut self, name: &str) -> anyhow::Result<()> {
-        let (node, net, _) = self.node_with_environment(name)?;
-        node.cut_power(net);
+        self.node(name)?.cut_power();
         Ok(())
     }
 
@@ -293,51 +253,27 @@ impl Cluster {
 
     /// Sets the enrolment bundle with which a machine is powered on next. Empty text is no bundle.
     pub fn set_enrolment_bundle(&mut self, name: &str, bundle: &str) -> anyhow::Result<()> {
-        self.node(name)?.system.set_enrolment(bundle)
+        bundle.clone_into(&mut self.node(name)?.enrolment_bundle);
+        Ok(())
     }
 
     /// Allows shifting the clock of machines that are powered on afterwards. Every clock read then
     /// needs a system call, which is slightly slower.
-    pub fn enable_clock_shifting(&mut self) {
-        self.programs.clock_offset = Some(Arc::default());
+    pub fn enable_clock_shifting(&mut self) -> anyhow::Result<()> {
+        self.clock = Clock::shiftable(self.home())?;
+        Ok(())
     }
 
     /// Advances the clocks of all running machines and of the operator by `days`.
-    pub fn advance_days(&mut self, days: i64) -> anyhow::Result<()> {
-        let ahead = self
-            .programs
-            .clock_offset
-            .as_ref()
-            .context("clock shifting is not enabled")?;
-        let seconds = ahead.fetch_add(days * 86_400, Ordering::Relaxed) + days * 86_400;
-        eprintln!(
-            "advancing the clock by {days} days, {} days in total",
-            seconds / 86_400
-        );
+    pub fn advance_days(&self, days: i64) -> anyhow::Result<()> {
+        eprintln!("advancing the clock by {days} days");
+        let offset = self.clock.advance(days * 86_400)?;
         // Let in-flight requests finish first, while their certificates are still valid.
         std::thread::sleep(Duration::from_secs(1));
-        for node in self.nodes.iter_mut().filter(|node| node.is_on()) {
-            node.set_clock_offset(seconds)?;
-        }
-        // Wake the agents now. Each would run a reconcile pass within five minutes anyway.
-        let on = self.nodes.iter().filter(|node| node.is_on());
-        let on: Vec<_> = on.map(|node| node.name.clone()).collect();
-        let deadline = Deadline::new(60, "the agents to be woken");
-        on.iter().try_for_each(|name| self.wake(name, &deadline))
-    }
-
-    /// Triggers a reconcile pass by starting a unit, because the end of any systemd job wakes the
-    /// agent.
-    pub fn wake(&self, name: &str, deadline: &Deadline) -> anyhow::Result<()> {
-        let on = self.node_ref(name)?.exec_prefix()?;
-        let call = "busctl --quiet --address=unix:path=/run/dbus/system_bus_socket call \
-                    org.freedesktop.systemd1 /org/freedesktop/systemd1 \
-                    org.freedesktop.systemd1.Manager StartUnit ss systemd-resolved.service replace";
-        let words: Vec<_> = on.iter().map(String::as_str).skip(1).collect();
-        let words: Vec<_> = words.into_iter().chain(call.split_whitespace()).collect();
-        let output = run_quietly(Path::new(&on[0]), &words, &[], deadline)?;
-        ensure!(output.code == 0, "busctl: {}", output.stderr);
-        Ok(())
+        let running = || self.nodes.iter().filter(|node| node.is_on());
+        running().try_for_each(|node| super::clock::shift_machine(node.init_pid()?, offset))?;
+        // Each agent would run a reconcile pass within five minutes anyway.
+        running().try_for_each(Node::wake_agent)
     }
 
     /// Waits until a machine goes down to reboot, and leaves it powered off.
@@ -346,32 +282,9 @@ impl Cluster {
         self.cut_power(name)
     }
 
-    /// Powers on all machines that have gone down to reboot.
-    pub fn complete_pending_reboots(&mut self) -> anyhow::Result<()> {
-        let ended = self
-            .nodes
-            .iter_mut()
-            .filter(|node| node.is_on())
-            .filter_map(|node| {
-                (!matches!(node.system.shutdown(), Ok(None))).then(|| node.name.clone())
-            });
-        ended
-            .collect::<Vec<_>>()
-            .iter()
-            .try_for_each(|name| self.complete_reboot(name, 1))
-    }
-
-    /// Waits until a machine goes down to reboot, and powers it on again.
+    /// Waits until a machine has gone down to reboot, and has started its next boot.
     pub fn complete_reboot(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
-        let (node, net, programs) = self.node_with_environment(name)?;
-        node.wait_for_reboot(seconds)?;
-        eprintln!("{name} is rebooting");
-        node.system.finish_reboot(net, programs)
-    }
-
-    /// Sets the agent that machines run from their next boot on, and returns the previous one.
-    pub fn set_agent(&mut self, binary: PathBuf) -> PathBuf {
-        std::mem::replace(&mut self.programs.machined, binary)
+        self.node(name)?.wait_for_next_boot(seconds)
     }
 
     /// Connects or disconnects a machine's network cable.
@@ -382,8 +295,7 @@ impl Cluster {
             "disconnected"
         };
         eprintln!("the network cable of {name} is {what}");
-        self.net
-            .set_link(&self.node_ref(name)?.system.link(), connected)
+        self.net.set_link(&self.node_ref(name)?.link()?, connected)
     }
 
     /// Returns the machines that hold the virtual IP.
@@ -416,18 +328,8 @@ impl Cluster {
 
     /// Powers off the machines and removes the test's directory after the test has passed.
     pub fn done(self) {
-        let Self {
-            mut nodes,
-            balancer,
-            shop,
-            net,
-            ..
-        } = self;
-        for node in &mut nodes {
-            node.cut_power(&net);
-        }
-        drop(balancer);
-        shop.done();
+        drop((self.nodes, self.balancer));
+        self.shop.done();
     }
 }
 

@@ -3,16 +3,15 @@
 
 use std::fs::File;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context;
-use data_encoding::BASE64;
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 
 use super::net::Net;
-use super::node::Node;
-use crate::{Image, Registry, put};
+use super::node::{Node, credential_argument};
+use crate::{Image, Registry};
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 const TOKEN: &str = "abcdef.0123456789abcdef";
@@ -30,32 +29,18 @@ ExecStart=sh -c '! test -e /etc/rc.local || sh -e /etc/rc.local'
 ";
 
 /// Returns the image of machines without the agent: `MACHINED_OLD_IMAGE`, or the image under test.
-fn base_image() -> anyhow::Result<Image> {
+pub(super) fn base_image() -> anyhow::Result<Image> {
     std::env::var_os("MACHINED_OLD_IMAGE")
         .map_or_else(Image::from_env, |path| Image::open(Path::new(&path)))
 }
 
-/// Creates an image that boots without the agent. The directory `machine` has the machine's name.
-pub(super) fn create_image(machine: &Path) -> anyhow::Result<PathBuf> {
-    let (folder, name) = (
-        machine.join("image"),
-        machine.file_name().unwrap_or_default(),
-    );
-    let base = base_image()?.folder().canonicalize()?;
-    if !folder.exists() {
-        std::fs::create_dir_all(&folder)?;
-        std::os::unix::fs::symlink(base.join("disk.raw"), folder.join("disk.raw"))?;
-    }
-    let cmdline = format!(
-        "{} systemd.mask=machined.service systemd.mask=machined-embedded-image.service \
-         systemd.hostname={} \
-         systemd.wants=etc.service systemd.set_credential_binary=systemd.extra-unit.etc.service:{}",
-        std::fs::read_to_string(base.join("cmdline"))?.trim(),
-        name.display(),
-        BASE64.encode(BOOT_UNIT.as_bytes())
-    );
-    put(&folder.join("cmdline"), &cmdline)?;
-    Ok(folder)
+/// Returns the kernel arguments with which the machine `name` boots without the agent.
+pub(super) fn kernel_arguments(name: &str) -> String {
+    format!(
+        "systemd.mask=machined.service systemd.mask=machined-embedded-image.service \
+         systemd.hostname={name} systemd.wants=etc.service {}",
+        credential_argument("systemd.extra-unit.etc.service", BOOT_UNIT)
+    )
 }
 
 /// A machine on which kubeadm can run.

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use super::cluster::Cluster;
-use super::programs::NodeBinaries;
 use crate::command::run_quietly;
 use crate::deadline::Deadline;
 
@@ -43,8 +42,8 @@ impl Load {
         let kubeconfig = cluster.home().join("kubeconfig");
         let reader = |_| {
             let (counters, kubeconfig) = (Arc::clone(&counters), kubeconfig.clone());
-            let programs = cluster.programs.clone();
-            std::thread::spawn(move || read(&programs, &kubeconfig, &counters, seconds, interval))
+            let kubectl = cluster.operator_words("kubectl");
+            std::thread::spawn(move || read(&kubectl, &kubeconfig, &counters, seconds, interval))
         };
         let readers = (0..count).map(reader).collect();
         Self { counters, readers }
@@ -73,7 +72,7 @@ impl Load {
 }
 
 fn read(
-    programs: &NodeBinaries,
+    kubectl: &[String],
     kubeconfig: &Path,
     counters: &Counters,
     seconds: u64,
@@ -85,8 +84,7 @@ fn read(
     let deadline = Deadline::new(seconds, "the test to stop the readers");
     while !counters.stop.load(Ordering::Relaxed) {
         let started = Instant::now();
-        let command = programs.operator_command("kubectl");
-        let command: Vec<_> = command.iter().map(String::as_str).collect();
+        let command: Vec<_> = kubectl.iter().map(String::as_str).collect();
         let words = [&command[1..], &request].concat();
         let output = run_quietly(Path::new(command[0]), &words, &env, &deadline)?;
         counters.sent.fetch_add(1, Ordering::Relaxed);

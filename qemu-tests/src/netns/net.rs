@@ -103,11 +103,6 @@ impl Net {
         SLOT.load(Ordering::Relaxed)
     }
 
-    /// Returns the MAC address of the machine whose IP address ends with `host`.
-    pub(super) fn mac_address(host: u8) -> String {
-        format!("52:54:00:6e:73:{host:02x}")
-    }
-
     /// Returns the command prefix that runs a program in the operator's network namespace.
     pub fn operator_prefix() -> [String; 2] {
         ["nsenter".to_owned(), format!("--net=/run/netns/{}", lan())]
@@ -116,29 +111,6 @@ impl Net {
     /// Moves the calling thread into the operator's network namespace for the rest of its life.
     pub fn enter_operator_namespace() -> anyhow::Result<()> {
         enter(&format!("/run/netns/{}", lan()))
-    }
-
-    /// Creates a node's network namespace and connects it to the bridge. Like a real NIC, the
-    /// interface keeps its MAC address across boots.
-    pub(super) fn plug(&self, node: &str, address: &str) -> anyhow::Result<()> {
-        let (lan, namespace, cable) = (lan(), namespace_name(node), node);
-        let last = address.rsplit('.').next().unwrap_or_default();
-        let mac = Self::mac_address(last.parse()?);
-        let address = format!("{address}/24");
-        ip(&["netns", "add", &namespace])?;
-        let pair = ["-n", &lan, "link", "add", cable, "type", "veth", "peer"];
-        let peer = ["name", "en0", "address", &mac, "netns", &namespace];
-        ip(&[&pair[..], &peer].concat())?;
-        ip(&["-n", &lan, "link", "set", cable, "master", "bridge0", "up"])?;
-        ip(&["-n", &namespace, "address", "add", &address, "dev", "en0"])?;
-        ip(&["-n", &namespace, "link", "set", "lo", "up"])?;
-        ip(&["-n", &namespace, "link", "set", "en0", "up"])
-    }
-
-    /// Removes a node's link and network namespace, if they exist.
-    pub(super) fn unplug(&self, node: &str) {
-        let _ = ip(&["-n", &lan(), "link", "delete", node]);
-        let _ = ip(&["netns", "delete", &namespace_name(node)]);
     }
 
     /// Connects or disconnects a node's network cable.
@@ -181,11 +153,6 @@ pub(super) fn enter(namespace: &str) -> anyhow::Result<()> {
     let file = File::open(namespace).with_context(|| format!("open {namespace}"))?;
     let kind = Some(LinkNameSpaceType::Network);
     move_into_link_name_space(file.as_fd(), kind).with_context(|| format!("enter {namespace}"))
-}
-
-/// Returns the path of a node's network namespace.
-pub(super) fn namespace_path(node: &str) -> String {
-    format!("/run/netns/{}", namespace_name(node))
 }
 
 fn ip(args: &[&str]) -> anyhow::Result<()> {

@@ -1,58 +1,17 @@
-//! One machine in a test network, with its disk, power switch and console.
+//! One container machine in a test network, and access to its processes and files.
+
+mod power;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail, ensure};
-use nix::sys::signal::Signal;
+use anyhow::{Context, ensure};
+use data_encoding::BASE64;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
-use super::container::ContainerMachine;
-use super::mock::MockMachine;
-use super::net::Net;
-use super::programs::NodeBinaries;
 use crate::command::run;
-use crate::deadline::Deadline;
-
-/// How a node shut itself down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ShutdownKind {
-    /// The node powered off.
-    Off,
-    /// The node requested a reboot.
-    Reboot,
-}
-
-/// The operations in which a container machine and a mock machine differ.
-pub(super) trait System: Send + Sync {
-    fn power_on(&mut self, net: &Net, programs: &NodeBinaries) -> anyhow::Result<()>;
-    fn cut_power(&mut self, net: &Net);
-    fn is_on(&self) -> bool;
-    /// Sets the enrolment bundle for the next power-on.
-    fn set_enrolment(&mut self, bundle: &str) -> anyhow::Result<()>;
-    fn wipe_disk(&self) -> anyhow::Result<()>;
-    /// Returns the host's PID of the machine's PID 1.
-    fn init_pid(&self) -> anyhow::Result<u32>;
-    /// Returns nsenter's options for the machine's namespaces.
-    fn namespaces(&self) -> &'static str;
-    /// Returns the name of the machine's port on the bridge.
-    fn link(&self) -> String;
-    /// Sends a signal to a unit's main process or to a static pod.
-    fn signal(&mut self, name: &str, signal: Signal) -> anyhow::Result<()>;
-    /// Waits for a console line of the current boot that contains `text`.
-    fn console(&self, text: &str, deadline: &Deadline) -> anyhow::Result<String>;
-    /// Returns how the current boot has ended, if it has.
-    fn shutdown(&mut self) -> anyhow::Result<Option<ShutdownKind>>;
-    /// Continues with the next boot, after [`Self::shutdown`] has returned a reboot.
-    fn finish_reboot(&mut self, net: &Net, programs: &NodeBinaries) -> anyhow::Result<()> {
-        self.cut_power(net);
-        self.power_on(net, programs)
-    }
-    /// Sends a command to `node-double`.
-    fn send_to_mock(&mut self, command: &str) -> anyhow::Result<()> {
-        bail!("only a mock machine supports `{command}`")
-    }
-}
 
 /// A machine. Dropping it powers it off.
 pub struct Node {
@@ -60,131 +19,120 @@ pub struct Node {
     pub name: String,
     /// The machine's IP address.
     pub address: String,
-    pub(super) system: Box<dyn System>,
+    /// The enrolment bundle for the next power-on. Empty text is no bundle.
+    pub(super) enrolment_bundle: String,
+    /// The kernel arguments that an install on a blank disk adds to the image's own.
+    kernel_arguments: Vec<String>,
+    folder: PathBuf,
+    launcher: Option<Pid>,
+    /// The position in the console log at which the current boot starts.
+    boot_start: usize,
+}
+
+/// Returns the kernel argument that passes a credential to systemd.
+pub(super) fn credential_argument(name: &str, content: &str) -> String {
+    let content = BASE64.encode(content.as_bytes());
+    format!("systemd.set_credential_binary={name}:{content}")
 }
 
 impl Node {
-    /// Creates a powered-off machine with an empty disk, in a subdirectory of `parent`.
-    pub fn new(
-        programs: &NodeBinaries,
-        parent: &Path,
-        (name, address): (&str, &str),
-        enrolment: &[u8],
-    ) -> anyhow::Result<Self> {
+    /// Creates a powered-off machine with a blank disk, in a subdirectory of `parent`.
+    pub fn new(parent: &Path, name: &str, address: &str) -> anyhow::Result<Self> {
         let folder = parent.join(name);
-        let mut system: Box<dyn System> = match programs.double {
-            Some(_) => Box::new(MockMachine::new(folder, name, address)),
-            None => Box::new(ContainerMachine::new(folder, address)?),
-        };
-        system.set_enrolment(std::str::from_utf8(enrolment)?)?;
+        std::fs::create_dir_all(&folder)?;
         Ok(Self {
             name: name.to_owned(),
             address: address.to_owned(),
-            system,
+            enrolment_bundle: String::new(),
+            kernel_arguments: Vec::new(),
+            folder,
+            launcher: None,
+            boot_start: 0,
         })
     }
 
-    /// Powers the machine on.
-    pub fn power_on(&mut self, net: &Net, programs: &NodeBinaries) -> anyhow::Result<()> {
-        ensure!(!self.is_on(), "{} is already powered on", self.name);
-        eprintln!("powering on {}", self.name);
-        self.system.power_on(net, programs)
+    /// Passes a credential to systemd in every boot. Call this while the disk is blank.
+    pub fn add_credential(&mut self, name: &str, content: &str) {
+        self.kernel_arguments
+            .push(credential_argument(name, content));
     }
 
-    /// Returns whether the machine is powered on.
-    pub fn is_on(&self) -> bool {
-        self.system.is_on()
+    /// Adds settings to the agent's unit in every boot. Call this while the disk is blank.
+    pub fn set_agent_drop_in(&mut self, settings: &str) {
+        let drop_in = format!("[Service]\n{settings}\n");
+        self.add_credential("systemd.unit-dropin.machined.service", &drop_in);
     }
 
-    /// Cuts the power immediately.
-    pub fn cut_power(&mut self, net: &Net) {
-        if self.is_on() {
-            eprintln!("cutting the power of {}", self.name);
+    /// Returns the host's PID of a unit's main process or of a static pod, if it is running.
+    pub fn pid_of(&self, name: &str) -> anyhow::Result<Option<u32>> {
+        // The agent, etcd and the static pods are in the network namespace of PID 1.
+        let (program, init) = (name.trim_end_matches(".service"), self.init_pid()?);
+        let output = Command::new("pgrep")
+            .args(["--ns", &init.to_string(), "--nslist", "net"])
+            .args(["--oldest", "--exact", &format!("{program:.15}")])
+            .output()?;
+        let status = output.status;
+        ensure!(matches!(status.code(), Some(0 | 1)), "pgrep: {status}");
+        Ok(String::from_utf8(output.stdout)?.trim().parse().ok())
+    }
+
+    /// Does nothing if the unit or the pod is not running.
+    fn signal(&self, name: &str, signal: Signal) -> anyhow::Result<()> {
+        let Some(pid) = self.pid_of(name)? else {
+            return Ok(());
+        };
+        match kill(Pid::from_raw(pid.try_into()?), signal) {
+            Ok(()) | Err(nix::Error::ESRCH) => Ok(()),
+            Err(error) => Err(error).with_context(|| format!("send {signal} to {name}")),
         }
-        self.system.cut_power(net);
-    }
-
-    /// Erases the disk. The machine must be powered off.
-    pub fn wipe_disk(&mut self) -> anyhow::Result<()> {
-        ensure!(!self.is_on(), "{} is still powered on", self.name);
-        eprintln!("wiping the disk of {}", self.name);
-        self.system.wipe_disk()
     }
 
     /// Sends SIGKILL to the agent, another unit or a static pod. Its supervisor restarts it.
     pub fn kill(&mut self, name: &str) -> anyhow::Result<()> {
         eprintln!("killing {name} on {}", self.name);
-        self.system.signal(name, Signal::SIGKILL)
+        self.signal(name, Signal::SIGKILL)
     }
 
     /// Sends SIGSTOP to a static pod, so that it accepts connections but never responds.
     pub fn freeze(&mut self, name: &str) -> anyhow::Result<()> {
         eprintln!("freezing {name} on {}", self.name);
-        self.system.signal(name, Signal::SIGSTOP)
+        self.signal(name, Signal::SIGSTOP)
     }
 
     /// Resumes a frozen static pod.
     pub fn thaw(&mut self, name: &str) -> anyhow::Result<()> {
-        self.system.signal(name, Signal::SIGCONT)
+        self.signal(name, Signal::SIGCONT)
     }
 
-    /// Starts an extra process on a mock machine. The process gets SIGTERM with all others when the
-    /// machine shuts down.
-    pub fn spawn_process(&mut self, command_line: &str) -> anyhow::Result<()> {
-        self.system.send_to_mock(&format!("run {command_line}"))
+    /// Triggers a reconcile pass by starting a unit, because the end of any systemd job wakes the
+    /// agent.
+    pub fn wake_agent(&self) -> anyhow::Result<()> {
+        self.sh("systemctl start systemd-resolved.service", 60)
+            .map(drop)
     }
 
-    /// Sets a mock machine's wall clock to `ahead` seconds ahead of the host's.
-    pub(super) fn set_clock_offset(&mut self, ahead: i64) -> anyhow::Result<()> {
-        self.system.send_to_mock(&format!("ahead {ahead}"))?;
-        self.console(&format!("is {ahead} s ahead"), 20).map(drop)
-    }
-
-    /// Waits for a console line that contains `text`, printed since the machine last booted.
-    pub fn console(&self, text: &str, seconds: u64) -> anyhow::Result<String> {
-        let what = format!("{text:?} on the console of {}", self.name);
-        self.system.console(text, &Deadline::new(seconds, what))
-    }
-
-    /// Waits until the machine shuts itself down to reboot.
-    pub(super) fn wait_for_reboot(&mut self, seconds: u64) -> anyhow::Result<()> {
-        let deadline = Deadline::new(seconds, format!("{} to go down", self.name));
-        loop {
-            let shutdown = self.system.shutdown();
-            match shutdown.with_context(|| format!("see the console log of {}", self.name))? {
-                Some(ShutdownKind::Reboot) => return Ok(()),
-                Some(ShutdownKind::Off) => bail!("{} powered off instead of rebooting", self.name),
-                None => deadline.left().map(drop)?,
-            }
-            std::thread::sleep(std::time::Duration::from_millis(50));
-        }
-    }
-
-    /// Returns the host path of a file on the machine. A container machine's files can only be read.
+    /// Returns the host path of a file on the machine. The file can only be read.
     pub fn path(&self, path: &str) -> anyhow::Result<PathBuf> {
-        Ok(format!("/proc/{}/root{path}", self.system.init_pid()?).into())
+        Ok(format!("/proc/{}/root{path}", self.init_pid()?).into())
     }
 
     /// Moves the calling thread into the machine's network namespace for the rest of its life.
     pub fn enter(&self) -> anyhow::Result<()> {
-        super::net::enter(&format!("/proc/{}/ns/net", self.system.init_pid()?))
+        super::net::enter(&format!("/proc/{}/ns/net", self.init_pid()?))
     }
 
-    /// Returns the command prefix that runs a program on the machine, in all of its namespaces and
-    /// its root.
-    pub fn exec_prefix(&self) -> anyhow::Result<Vec<String>> {
-        let (pid, namespaces) = (self.system.init_pid()?, self.system.namespaces());
-        let words = format!("nsenter --target={pid} {namespaces}");
-        Ok(words.split(' ').map(str::to_owned).collect())
+    /// Returns nsenter's arguments for all of the machine's namespaces.
+    fn nsenter_arguments(&self) -> anyhow::Result<[String; 2]> {
+        Ok([format!("--target={}", self.init_pid()?), "--all".to_owned()])
     }
 
     /// Runs a shell script on the machine and returns its output.
     pub fn sh(&self, script: &str, seconds: u64) -> anyhow::Result<String> {
-        let prefix = self.exec_prefix()?;
-        let mut args: Vec<_> = prefix[1..].iter().map(String::as_str).collect();
+        let prefix = self.nsenter_arguments()?;
+        let mut args: Vec<_> = prefix.iter().map(String::as_str).collect();
         let path = "PATH=/opt/kubernetes:/usr/sbin:/usr/bin";
         args.extend(["/usr/bin/env", "-i", path, "HOME=/tmp", "sh", "-ec", script]);
-        let output = run(Path::new(&prefix[0]), &args, &[], seconds)?;
+        let output = run(Path::new("nsenter"), &args, &[], seconds)?;
         ensure!(
             output.code == 0,
             "`{script}` failed on {}: {}",
@@ -196,10 +144,10 @@ impl Node {
 
     /// Writes a file as the machine's root, and creates its directory.
     pub fn write_file(&self, path: &str, content: &[u8]) -> anyhow::Result<()> {
-        let prefix = self.exec_prefix()?;
+        let prefix = self.nsenter_arguments()?;
         let script = r#"mkdir -p "${0%/*}"; cat >"$0""#;
-        let mut child = Command::new(&prefix[0])
-            .args(&prefix[1..])
+        let mut child = Command::new("nsenter")
+            .args(prefix)
             .args(["/usr/bin/env", "-i", "sh", "-ec", script, path])
             .stdin(Stdio::piped())
             .spawn()?;
@@ -208,12 +156,12 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the messages that a container machine's unit has logged since the machine booted.
+    /// Returns the messages that a unit has logged since the machine booted.
     pub fn journal(&self, unit: &str) -> anyhow::Result<String> {
         self.sh(&format!("journalctl --boot --output=cat --unit={unit}"), 30)
     }
 
-    /// Kills a container machine's unit, and waits until systemd has started the unit again.
+    /// Kills a unit, and waits until systemd has started the unit again.
     pub fn restart_by_kill(&mut self, unit: &str) -> anyhow::Result<()> {
         let query = format!("systemctl show --value --property=MainPID {unit}");
         let before = self.sh(&query, 30)?;
@@ -226,7 +174,7 @@ impl Node {
 
     /// Returns the command prefix that runs a program in the machine's network namespace only.
     pub fn network_prefix(&self) -> anyhow::Result<[String; 2]> {
-        let namespace = format!("--net=/proc/{}/ns/net", self.system.init_pid()?);
+        let namespace = format!("--net=/proc/{}/ns/net", self.init_pid()?);
         Ok(["nsenter".to_owned(), namespace])
     }
 }

@@ -33,6 +33,13 @@ pub struct Member {
 }
 
 impl Cluster {
+    /// Returns the command line that runs `program` in the operator's network namespace, with the
+    /// cluster's clock.
+    pub(super) fn operator_words(&self, program: &str) -> Vec<String> {
+        let prefix = super::Net::operator_prefix();
+        [&prefix[..], &self.clock.prefix(), &[program.to_owned()]].concat()
+    }
+
     /// Returns the machine's `name=address` value for `-n`.
     pub fn node_argument(&self, name: &str) -> anyhow::Result<String> {
         Ok(format!("{name}={}", self.node_ref(name)?.address))
@@ -46,7 +53,7 @@ impl Cluster {
 
     /// Like [`Self::machinectl`], but returns the output whatever the exit code is.
     pub fn machinectl_output(&self, args: &[&str], seconds: u64) -> anyhow::Result<CommandOutput> {
-        let command = self.programs.operator_command(&machinectl()?);
+        let command = self.operator_words(&machinectl()?);
         let command: Vec<_> = command.iter().map(String::as_str).collect();
         let contexts = self.home().join("contexts.yaml");
         let env = [("MACHINECTL_CONFIG", contexts.as_path())];
@@ -65,7 +72,7 @@ impl Cluster {
             "machinectl" => machinectl()?,
             other => other.to_owned(),
         };
-        let words = self.programs.operator_command(&program);
+        let words = self.operator_words(&program);
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdin(Stdio::null());
         command.env("MACHINECTL_CONFIG", self.home().join("contexts.yaml"));
@@ -78,7 +85,7 @@ impl Cluster {
         args: &[&str],
         deadline: &Deadline,
     ) -> anyhow::Result<CommandOutput> {
-        let command = self.programs.operator_command(&machinectl()?);
+        let command = self.operator_words(&machinectl()?);
         let command: Vec<_> = command.iter().map(String::as_str).collect();
         let contexts = self.home().join("contexts.yaml");
         let env = [("MACHINECTL_CONFIG", contexts.as_path())];
@@ -117,7 +124,7 @@ impl Cluster {
     /// Runs stock kubectl in the operator's network namespace, as administrator, against the
     /// cluster endpoint.
     pub fn kubectl(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<CommandOutput> {
-        let command = self.programs.operator_command("kubectl");
+        let command = self.operator_words("kubectl");
         let command: Vec<_> = command.iter().map(String::as_str).collect();
         let timeout_flag = "--request-timeout=10s";
         let words = [&command[1..], &[timeout_flag], args].concat();
@@ -272,6 +279,45 @@ impl Cluster {
             );
             Ok(())
         })
+    }
+
+    /// Waits until `rollout status` from any control plane contains `expected`, and returns the
+    /// full output.
+    pub fn until_rollout(&mut self, expected: &str, seconds: u64) -> anyhow::Result<String> {
+        let mut stdout = String::new();
+        self.until(
+            seconds,
+            &format!("the rollout status to contain {expected:?}"),
+            |this, deadline| {
+                let output = this.machinectl_quietly(
+                    &["rollout", "status", "--request-timeout", "3s"],
+                    deadline,
+                )?;
+                stdout = output.stdout;
+                let last = stdout.lines().find(|line| line.starts_with("rollout of"));
+                ensure!(
+                    stdout.contains(expected),
+                    "{}",
+                    last.unwrap_or(&output.stderr)
+                );
+                Ok(())
+            },
+        )?;
+        eprintln!("{stdout}");
+        Ok(stdout)
+    }
+
+    /// Retries kubectl with these space-separated arguments until it succeeds, and returns its
+    /// output.
+    pub fn until_kubectl(&mut self, args: &str) -> anyhow::Result<String> {
+        let mut stdout = String::new();
+        self.until(120, args, |this, deadline| {
+            let output = this.kubectl(&args.split(' ').collect::<Vec<_>>(), deadline)?;
+            stdout = output.stdout;
+            ensure!(output.code == 0, "{}", output.stderr);
+            Ok(())
+        })?;
+        Ok(stdout)
     }
 
     /// Polls `check` until it succeeds. On timeout, the error includes the last failure.

@@ -1,5 +1,5 @@
 //! Boots VMs with each vendor's SMBIOS strings. To save CPU time, all but one join a control plane
-//! that runs in namespaces, and the clusters have no add-ons.
+//! on a container machine, and the clusters have no add-ons.
 
 use anyhow::ensure;
 use qemu_tests::netns::{Cluster, ENDPOINT};
@@ -153,11 +153,7 @@ fn with_vm(
         Image::from_env()?,
         TestDir::new(&format!("cloud-{name}-vm"))?,
     );
-    let mut cluster = Cluster::new(
-        &format!("cloud-{name}"),
-        qemu_tests::netns::Backend::Mock(env!("CARGO_BIN_EXE_node-double")),
-        &["cp1"],
-    )?;
+    let mut cluster = Cluster::new(&format!("cloud-{name}"), &["cp1"])?;
     network::isolated(|| {
         let home = vm_dir.path();
         let bundle = gen_enrolment(cluster.home(), cluster.config_dir(), GUEST_NAME)?;
@@ -236,7 +232,7 @@ impl CloudVm<'_> {
     fn join(&mut self, mut file: Value) -> anyhow::Result<()> {
         self.cluster.power_on(&["cp1"])?;
         let control_plane = self.cluster.node("cp1")?;
-        control_plane.sh(&format!("ip route add {GUEST} via {SERVICE}"), 30)?;
+        control_plane.console("machined: maintenance", 60)?;
         control_plane.sh(WRITE_CNI_CONFIG, 30)?;
         file["machines"]["cp1"] = json!({"role": "controlplane", "address": control_plane.address});
         self.machine.console("machined: maintenance", 300)?;

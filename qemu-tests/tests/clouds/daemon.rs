@@ -1,11 +1,13 @@
-//! Runs the real agent on namespace machines, which have their own DMI directory and no `/sys`.
+//! Runs the real agent on container machines, which get their DMI fields as credentials. The agent in a
+//! container machine has no vendor addresses, so it can query only the mock.
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use qemu_tests::netns::{Backend, Net, Node, NodeBinaries};
-use qemu_tests::{TestDir, gen_config, gen_enrolment, machinectl, put, until};
+use qemu_tests::netns::clock::Clock;
+use qemu_tests::netns::{Net, Node};
+use qemu_tests::{TestDir, gen_config, gen_enrolment, machinectl, until};
 
 use crate::mock::{Availability, Mock};
 use crate::network::{GUEST_NAME, isolated};
@@ -132,7 +134,6 @@ const PROGRESS_MESSAGES: [&str; 3] = [
 /// A network with room for one machine per platform, and a cluster's configs in `demo`.
 struct Cloud<'a> {
     home: &'a Path,
-    net: &'a Net,
 }
 
 struct Instance {
@@ -145,7 +146,7 @@ fn with_cloud(
     name: &str,
     test: impl FnOnce(&Cloud<'_>) -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<()> {
-    let (test_dir, net) = (TestDir::new(&format!("cloud-{name}"))?, Net::new()?);
+    let (test_dir, _net) = (TestDir::new(&format!("cloud-{name}"))?, Net::new()?);
     let home = test_dir.path();
     let args = [
         "--name=demo",
@@ -155,7 +156,7 @@ fn with_cloud(
         GUEST_NAME,
     ];
     gen_config(home, "demo", &args)?;
-    isolated(|| test(&Cloud { home, net: &net }))?;
+    isolated(|| test(&Cloud { home }))?;
     test_dir.done();
     Ok(())
 }
@@ -250,22 +251,16 @@ impl Cloud<'_> {
         named: Option<&str>,
     ) -> anyhow::Result<Instance> {
         let address = format!("192.0.2.{}", 11 + platform as u8);
-        let programs = NodeBinaries::from_env(Backend::Mock(env!("CARGO_BIN_EXE_node-double")))?;
-        let mut node = Node::new(&programs, self.home, (platform.name(), &address), b"")?;
-        let folder = self.home.join(&node.name);
-        std::fs::remove_file(folder.join("credentials/machined.enrolment"))?;
-        put(
-            &folder.join("credentials/machined.metadata_url"),
-            &mock.url(),
-        )?;
+        let mut node = Node::new(self.home, platform.name(), &address)?;
+        node.add_credential("machined.metadata_url", &mock.url());
         if let Some(name) = named {
-            put(&folder.join("credentials/machined.platform"), name)?;
+            node.add_credential("machined.platform", name);
         }
-        std::fs::create_dir(folder.join("dmi"))?;
-        for ((file, _), value) in dmi {
-            put(&folder.join("dmi").join(file), &format!("{value}\n"))?;
-        }
-        node.power_on(self.net, &programs)?;
+        let fields = dmi.iter();
+        let fields = fields.map(|((file, _), value)| format!("\nSetCredential={file}:{value}"));
+        let fields: String = fields.collect();
+        node.set_agent_drop_in(&format!("Environment=MACHINED_DMI_DIR=%d{fields}"));
+        node.power_on(&Clock::default())?;
         node.console("machined: maintenance", 60)?;
         Ok(Instance {
             platform,

@@ -35,8 +35,8 @@ struct Round {
 }
 
 /// Measures from the node itself, and alternates between the routes after each request.
-pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("bench-balancer", settings.backend(), &["cp1"])?;
+pub fn compare(_: &Settings, table: &mut Table) -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_virtual_ip("bench-balancer", &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;

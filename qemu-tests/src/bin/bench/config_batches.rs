@@ -22,17 +22,15 @@ const WORKERS: [usize; 2] = [4, 100];
 /// API's port is already in use at other addresses of the operator's namespace.
 const OPERATOR_PORT: u16 = 50_001;
 
-pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
+pub fn compare(_: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let names: Vec<_> = (1..=WORKERS[1])
         .map(|number| format!("w{number}"))
         .collect();
     let args = ["--workers", &names.join(",")];
-    let mut cluster =
-        Cluster::with_gen_config_args("bench-batches", settings.backend(), &["cp1"], &args)?;
+    let mut cluster = Cluster::with_gen_config_args("bench-batches", &["cp1"], &args)?;
     for address in [AGENT_ADDRESS, (Ipv4Addr::UNSPECIFIED, OPERATOR_PORT).into()] {
         agents::start_simulated_agents(cluster.config_dir(), &names, address)?;
     }
-    cluster.with_slots(&["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;

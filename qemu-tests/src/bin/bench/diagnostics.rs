@@ -1,7 +1,5 @@
-//! Measures the `host` views on a node with 110 pods in a real containerd, and `host usage` with
+//! Measures the `host` views on a node with 80 pods, and `host usage` with
 //! 200,000 files beside `du`.
-
-mod pods;
 
 use std::path::Path;
 use std::process::Command;
@@ -14,16 +12,24 @@ use qemu_tests::netns::Cluster;
 use crate::settings::Settings;
 use crate::table::Table;
 
-const PODS: usize = 110;
+/// The kernel's quota of keyrings lets a container machine run fewer than 100 pods.
+const PODS: usize = 80;
 const FILES: usize = 200_000;
+const VOLUME: &str = "/var/lib/volumes/many";
 const RUNS: usize = 5;
 
-pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("bench-diagnostics", settings.backend(), &["cp1"])?;
-    cluster.power_on(&["cp1"])?;
-    cluster.enrol(&["cp1"])?;
-    let home = cluster.home().to_owned();
-    let pods = pods::RealPods::start(settings, cluster.node("cp1")?, &home, PODS)?;
+pub fn measure(_: &Settings, table: &mut Table) -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrapped("bench-diagnostics", &["cp1"])?;
+    cluster.until_kubectl("taint nodes cp1 node-role.kubernetes.io/control-plane-")?;
+    cluster.until_kubectl(&format!(
+        "create deployment many --image=localhost/machined/embedded:1 --replicas={PODS} -- /pause"
+    ))?;
+    cluster.until(600, "all pods to run", |cluster, _| {
+        let ready =
+            cluster.until_kubectl("get deployment many -ojsonpath={.status.readyReplicas}")?;
+        ensure!(ready == PODS.to_string(), "{ready} pods are ready");
+        Ok(())
+    })?;
     for (view, row, rows) in [
         ("network --all", "veth", PODS),
         ("disks", "tmpfs", 1),
@@ -42,7 +48,7 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         }
         table.check_median(&format!("host {view} with {PODS} pods"), "s", &times, 1.0);
     }
-    drop(pods);
+    cluster.until_kubectl("delete deployment many")?;
     measure_usage(&mut cluster, table)?;
     cluster.done();
     Ok(())
@@ -71,15 +77,13 @@ fn time_command(command: &mut Command) -> anyhow::Result<(f64, String)> {
 }
 
 fn measure_usage(cluster: &mut Cluster, table: &mut Table) -> anyhow::Result<()> {
-    let (volume, procfs) = (
-        cluster.node("cp1")?.path("/var/lib/kubelet/pods/many")?,
-        cluster.node("cp1")?.path("/proc")?,
+    let node = cluster.node_ref("cp1")?;
+    let (volume, procfs) = (node.path(VOLUME)?, node.path("/proc")?);
+    let create = format!(
+        "for n in $(seq {}); do mkdir -p {VOLUME}/$n; cd {VOLUME}/$n; touch $(seq 1000); done",
+        FILES / 1000
     );
-    for number in 0..FILES {
-        let directory = volume.join((number / 1000).to_string());
-        std::fs::create_dir_all(&directory)?;
-        std::fs::File::create(directory.join(number.to_string()))?;
-    }
+    node.sh(&create, 300)?;
     let (mut ours, mut du, mut slowest_status, mut peak_kib) =
         (Vec::new(), Vec::new(), 0_f64, None);
     for _ in 0..RUNS {

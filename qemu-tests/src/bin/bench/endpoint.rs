@@ -46,7 +46,7 @@ const FAULTS: [(Fault, &str); 4] = [
 
 /// Injects each fault into each setup the configured number of times.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::with_virtual_ip("bench-endpoint", settings.backend(), &ALL)?;
+    let mut cluster = Cluster::with_virtual_ip("bench-endpoint", &ALL)?;
     // The machines' firewall blocks every port that machined does not need.
     cluster.open_port("guide", guide::PORT)?;
     cluster.power_on(&ALL)?;

@@ -6,10 +6,7 @@
 //! If versions of the guide differ, this uses the settings that detect more failures: `/healthz`
 //! over TLS rather than a TLS hello, and a script that fails on any status other than 200.
 
-use std::os::unix::fs::PermissionsExt;
-
 use qemu_tests::netns::Cluster;
-use qemu_tests::put;
 
 /// The baseline's virtual IP. Its haproxy serves the Kubernetes API on [`PORT`].
 pub const ADDRESS: &str = "192.0.2.101";
@@ -29,19 +26,21 @@ pub fn start(cluster: &mut Cluster, name: &str, all: &[&str]) -> anyhow::Result<
     }
     let first = all.first() == Some(&name);
     let node = cluster.node(name)?;
-    let folder = node.path(FOLDER)?;
-    std::fs::create_dir_all(&folder)?;
-    std::fs::create_dir_all(node.path("/run/guide")?)?;
-    put(&folder.join("keepalived.conf"), &keepalived(first))?;
-    put(&folder.join("haproxy.cfg"), &haproxy(&servers))?;
-    let check = folder.join("check_apiserver.sh");
-    put(&check, &script())?;
-    std::fs::set_permissions(&check, PermissionsExt::from_mode(0o755))?;
-    node.spawn_process(&format!("/usr/sbin/haproxy -db -f {FOLDER}/haproxy.cfg"))?;
-    node.spawn_process(&format!(
-        "/usr/sbin/keepalived --dont-fork --vrrp --log-console --use-file={FOLDER}/keepalived.conf \
-         --pid=/run/guide/keepalived.pid --vrrp_pid=/run/guide/vrrp.pid"
-    ))
+    node.console("is serving the machine API", 120)?;
+    for (file, content) in [
+        ("keepalived.conf", keepalived(first)),
+        ("haproxy.cfg", haproxy(&servers)),
+        ("check_apiserver.sh", script()),
+    ] {
+        node.write_file(&format!("{FOLDER}/{file}"), content.as_bytes())?;
+    }
+    let start = format!(
+        "chmod +x {FOLDER}/check_apiserver.sh
+        systemd-run --unit=guide-haproxy haproxy -db -f {FOLDER}/haproxy.cfg
+        systemd-run --unit=guide-keepalived --property=RuntimeDirectory=guide keepalived --dont-fork --vrrp \
+            --use-file={FOLDER}/keepalived.conf --pid=/run/guide/keepalived.pid --vrrp_pid=/run/guide/vrrp.pid"
+    );
+    node.sh(&start, 60).map(drop)
 }
 
 fn keepalived(first: bool) -> String {
@@ -63,7 +62,7 @@ vrrp_script check_apiserver {{
 }}
 vrrp_instance guide {{
     state {state}
-    interface en0
+    interface eth0
     virtual_router_id 151
     priority {priority}
     authentication {{
@@ -81,10 +80,12 @@ vrrp_instance guide {{
     )
 }
 
+/// The guide's script uses curl, which the node image lacks.
 fn script() -> String {
     format!(
         "#!/bin/sh
-exec curl -sfk --max-time 2 -o /dev/null https://localhost:{PORT}/healthz
+printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' |
+    timeout 2 socat -t 0 STDIO,ignoreeof OPENSSL:127.0.0.1:{PORT},verify=0 | grep -q '^HTTP/1.. 200'
 "
     )
 }

@@ -2,7 +2,7 @@
 //! five machines against kubeadm.
 
 use anyhow::ensure;
-use qemu_tests::netns::{Backend, Cluster};
+use qemu_tests::netns::Cluster;
 use serde_json::json;
 
 use crate::effort::{Effort, Stopwatch};
@@ -57,9 +57,9 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
 /// If the cluster has workers, the measurement also waits for a pod's DNS lookup.
 fn measure_machined(control_planes: &[&str], workers: &[&str]) -> anyhow::Result<Effort> {
     let mut cluster = if workers.is_empty() {
-        Cluster::new("bench-join", Backend::Containers, control_planes)?
+        Cluster::new("bench-join", control_planes)?
     } else {
-        Cluster::with_workers("bench-join", Backend::Containers, control_planes, workers)?
+        Cluster::with_workers("bench-join", control_planes, workers)?
     };
     let names = [control_planes, workers].concat();
     cluster.power_on(&names)?;

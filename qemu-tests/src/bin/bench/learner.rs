@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let mut waited = Vec::new();
     for round in 1..=settings.rounds {
-        let mut cluster = Cluster::new("bench-learner", settings.backend(), &ALL)?;
+        let mut cluster = Cluster::new("bench-learner", &ALL)?;
         cluster.power_on(&ALL)?;
         cluster.enrol(&ALL[..1])?;
         cluster.bootstrap("cp1", 180)?;

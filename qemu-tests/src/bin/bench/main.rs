@@ -40,7 +40,7 @@ use anyhow::Context;
 use settings::Settings;
 use table::Table;
 
-/// A benchmark that needs no QEMU guest, because it runs in namespaces or containers.
+/// A benchmark that needs no QEMU guest, because it runs on the host or on container machines.
 type Part = fn(&Settings, &mut Table) -> anyhow::Result<()>;
 
 fn main() -> anyhow::Result<()> {

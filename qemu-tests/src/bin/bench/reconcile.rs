@@ -37,8 +37,8 @@ const NODES: &str = "/api/v1/nodes";
 const FAKE_NODE_SELECTOR: &str = "labelSelector=bench%3Dlook";
 
 /// Measures the small and the large cluster alternately.
-pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    let mut cluster = Cluster::new("bench-look", settings.backend(), &["cp1"])?;
+pub fn compare(_: &Settings, table: &mut Table) -> anyhow::Result<()> {
+    let mut cluster = Cluster::new("bench-look", &["cp1"])?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;
@@ -144,11 +144,10 @@ fn measure_pass(cluster: &mut Cluster) -> anyhow::Result<f64> {
     let at = cluster.node_argument("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 180)?;
-    let agent = agent_pid()?;
+    let agent = agent_pid(cluster)?;
     let (passes, before) = (reconcile_count(cluster, &at)?, cpu_time_ms(agent)?);
-    let deadline = Deadline::new(180, "the agent to run its reconcile passes");
     for _ in 0..WAKES {
-        cluster.wake("cp1", &deadline)?;
+        cluster.node_ref("cp1")?.wake_agent()?;
         std::thread::sleep(WAKE_INTERVAL);
     }
     let after = cpu_time_ms(agent)?;
@@ -179,15 +178,10 @@ fn find_reconcile_count(value: &Value) -> Option<f64> {
     }
 }
 
-/// Returns the agent's PID. Only one test network exists at a time, and it has one machine.
-pub(crate) fn agent_pid() -> anyhow::Result<u32> {
-    let all = std::fs::read_dir("/proc")?.flatten();
-    let is_agent = |pid: &u32| {
-        let connection = std::fs::read(format!("/proc/{pid}/cmdline"));
-        connection.is_ok_and(|connection| connection == b"/opt/machined\0")
-    };
-    let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.find(is_agent).context("no agent is running")
+/// Returns the host's PID of the agent on `cp1`.
+pub(crate) fn agent_pid(cluster: &Cluster) -> anyhow::Result<u32> {
+    let pid = cluster.node_ref("cp1")?.pid_of("machined")?;
+    pid.context("no agent is running")
 }
 
 /// Returns the CPU time that the process has used, including threads that have exited, in

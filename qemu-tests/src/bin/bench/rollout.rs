@@ -35,7 +35,7 @@ struct Usage {
     api_kilobytes: f64,
 }
 
-pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
+pub fn compare(_: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let names: Vec<_> = (1..SIZES[1]).map(|number| format!("w{number}")).collect();
     // The default pod subnet fits only 256 nodes.
     let args = [
@@ -44,15 +44,19 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         "--workers",
         &names.join(","),
     ];
-    let mut cluster =
-        Cluster::with_gen_config_args("bench-rollout", settings.backend(), &["cp1"], &args)?;
+    let mut cluster = Cluster::with_gen_config_args("bench-rollout", &["cp1"], &args)?;
     agents::start_simulated_agents(cluster.config_dir(), &names, AGENT_ADDRESS)?;
-    cluster.with_slots(&["cp1"])?;
+    cluster.trust_release_key()?;
     cluster.power_on(&["cp1"])?;
     cluster.enrol(&["cp1"])?;
     cluster.bootstrap("cp1", 180)?;
     cluster.until_joined(&["cp1"], 180)?;
-    let release = cluster.release("1.0.0", "owner")?;
+    // The leader is upgraded beforehand, so that the measured rollouts change only the workers.
+    cluster.machinectl(
+        &["upgrade", &qemu_tests::release("0.0.1")?, "-n", "cp1"],
+        600,
+    )?;
+    let release = cluster.release("0.0.1", "owner")?;
     let few = measure(&mut cluster, &release, SIZES[0])?;
     let many = measure(&mut cluster, &release, SIZES[1])?;
     let row = |figure| format!("a whole rollout's {figure} with 1000 machines | with 100");
@@ -79,7 +83,7 @@ fn measure(cluster: &mut Cluster, release: &str, machines: usize) -> anyhow::Res
     })?;
     upgraded_agents().clear();
 
-    let (agent, network) = (agent_pid()?, cluster.node("cp1")?.network_prefix()?);
+    let (agent, network) = (agent_pid(cluster)?, cluster.node("cp1")?.network_prefix()?);
     let (cpu_before, before) = (cpu_time_ms(agent)?, api_connections(&network, agent)?);
     let mut after = before.clone();
     // A percentage would let the larger rollout finish its upgrades in as few passes as the smaller.

@@ -48,17 +48,10 @@ pub struct Settings {
     pub boots: usize,
     /// How many times each endpoint fault is injected.
     pub faults: usize,
-    /// The path of `node-double`, which mocks the system around the agent.
-    pub double: String,
     parts: Vec<String>,
 }
 
 impl Settings {
-    /// Returns the kind of machine for the benchmarks that need no pods.
-    pub fn backend(&self) -> qemu_tests::netns::Backend<'_> {
-        qemu_tests::netns::Backend::Mock(&self.double)
-    }
-
     /// Reads the settings from the environment. `parts` selects benchmarks; an empty list selects
     /// all.
     pub fn from_env(parts: Vec<String>) -> anyhow::Result<Self> {
@@ -77,10 +70,6 @@ impl Settings {
             rounds: count("BENCH_ROUNDS", 1)?,
             boots: count("BENCH_BOOTS", 3)?,
             faults: count("BENCH_FAULTS", 5)?,
-            double: std::env::current_exe()?
-                .with_file_name("node-double")
-                .display()
-                .to_string(),
             parts,
         })
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
-use qemu_tests::netns::{Backend, Cluster, Net};
+use qemu_tests::netns::{Cluster, Net};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -49,7 +49,7 @@ const FIGURES: [(&str, &str, f64); 5] = [
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
-        let cluster = Cluster::bootstrapped("bench-load", Backend::Containers, &ALL)?;
+        let cluster = Cluster::bootstrapped("bench-load", &ALL)?;
         ours.push(measure_under_load(cluster)?);
         let mut baseline = KubeadmCluster::prepare(&ALL)?;
         baseline.create(&ALL, &[])?;

@@ -2,22 +2,21 @@
 
 use anyhow::Context;
 
-use super::{Backend, Cluster, Net, Node, NodeBinaries, TestDir, address};
+use super::{Clock, Cluster, Net, Node, TestDir, address};
+use crate::netns::kubeadm;
 
 impl Cluster {
     /// Creates powered-off container machines without configs, and a load balancer without enabled
     /// backends.
     pub fn without_configs(test_name: &str, names: &[&str]) -> anyhow::Result<Self> {
         let shop = TestDir::new(test_name)?;
-        let programs = NodeBinaries::from_env(Backend::Containers)?;
         let nodes = names.iter().enumerate();
-        let nodes = nodes
-            .map(|(index, name)| Node::new(&programs, shop.path(), (name, &address(index)), b""));
+        let nodes = nodes.map(|(index, name)| Node::new(shop.path(), name, &address(index)));
         let cluster = Self {
             nodes: nodes.collect::<Result<_, _>>()?,
             balancer: None,
             documents: shop.path().join("demo"),
-            programs,
+            clock: Clock::default(),
             shop,
             net: Net::new()?,
         };
@@ -30,12 +29,9 @@ impl Cluster {
 
     /// Powers on a machine with an OS that has no agent.
     pub fn power_on_without_agent(&mut self, name: &str) -> anyhow::Result<&Node> {
-        let (node, net, programs) = self.node_with_environment(name)?;
-        let programs = NodeBinaries {
-            has_agent: false,
-            ..programs.clone()
-        };
-        node.power_on(net, &programs)?;
+        let node = self.node(name)?;
+        let image = node.derive_image(&kubeadm::base_image()?, &kubeadm::kernel_arguments(name))?;
+        node.power_on_from(&image, &Clock::default())?;
         Ok(node)
     }
 

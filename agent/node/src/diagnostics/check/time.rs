@@ -112,6 +112,27 @@ fn evaluate(subject: Subject, response: &Packet, unix_seconds: i64) -> HostCheck
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn only_a_response_to_the_own_request_counts() {
+        for copies_timestamp in [true, false] {
+            let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let address = server.local_addr().unwrap();
+            tokio::spawn(async move {
+                let mut packet = [0; 48];
+                while let Ok((_, client)) = server.recv_from(&mut packet).await {
+                    if copies_timestamp {
+                        packet.copy_within(40..48, 24);
+                    }
+                    server.send_to(&packet, client).await.unwrap();
+                }
+            });
+            match query(address).await {
+                Ok(_) => assert!(copies_timestamp),
+                Err(error) => assert!(!copies_timestamp && matches!(error, ProbeError::TimedOut)),
+            }
+        }
+    }
+
     #[test]
     fn unusable_servers_and_clock_offsets_are_named_also_after_2036() {
         let now = (1 << 32) - UNIX_EPOCH_IN_NTP_SECONDS + 100;

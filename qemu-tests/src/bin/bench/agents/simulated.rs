@@ -69,8 +69,8 @@ pub(super) async fn respond(
                 hostname: name,
                 role: "worker".to_owned(),
                 system: Some(v1::SystemVersions {
-                    running: if is_upgraded { "1.0.0" } else { "0.9.0" }.to_owned(),
-                    other: "1.0.0".to_owned(),
+                    running: if is_upgraded { "0.0.1" } else { "0.0.0" }.to_owned(),
+                    other: "0.0.1".to_owned(),
                     ..Default::default()
                 }),
                 settled: true,
