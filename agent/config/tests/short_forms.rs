@@ -218,8 +218,9 @@ fn kubernetes_version_without_patch_matches_any_patch_but_fails_with_a_custom_re
     assert!(wants("v1.36", "v1.36.7") && !wants("v1.36", "v1.37.3"));
     assert!(wants("v1.37.3", "v1.37.3") && !wants("v1.37.3", "v1.37.4"));
     let error = with("v1.37", "\n  image: registry.example/k8s").unwrap_err();
+    let newest = machine_config::KubernetesVersion::NEWEST.to_string();
     assert!(
-        error.contains("must include the patch version") && error.contains("v1.37.3"),
+        error.contains("must include the patch version") && error.contains(&newest),
         "{error}"
     );
     for wrong in ["v1.", "v1.19", "1.37", "v1.x", "v1.037"] {

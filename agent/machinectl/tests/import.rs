@@ -90,14 +90,12 @@ fn kubeadm_init_and_join_imports_yield_valid_configs_from_one_secrets_file() {
     );
     assert!(!stderr.contains("abcdef.0123"), "{stderr}");
     let (valid, _) = run_ok(&home, "validate lab/cp1.yaml lab/w1.yaml");
-    assert!(
-        valid.contains("controlplane cp1 of cluster lab, Kubernetes v1.37.3, with secrets"),
-        "{valid}"
-    );
-    assert!(
-        valid.contains("worker w1 of cluster lab, Kubernetes v1.37.3, with secrets"),
-        "{valid}"
-    );
+    // The import keeps only the minor version, because the image determines the patch version.
+    let version = machine_config::KubernetesVersion::NEWEST;
+    for machine in ["controlplane cp1", "worker w1"] {
+        let expected = format!("{machine} of cluster lab, Kubernetes {version}, with secrets");
+        assert!(valid.contains(&expected), "{valid}");
+    }
     let text = |file: &str| std::fs::read_to_string(home.path().join("lab").join(file)).unwrap();
     let worker = text("w1.yaml");
     let keys = worker.matches("BEGIN PRIVATE").count();
