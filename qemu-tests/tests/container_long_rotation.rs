@@ -470,6 +470,8 @@ fn ca_that_cannot_cross_sign_holds_the_issue_pass_until_old_pods_are_gone() -> a
     old.check_accepted(&mut cluster, "cp1")?;
     fails_with(&rotate(&cluster, "start", &start)?, "default/web")?;
     kubectl(&cluster, &["delete", "pod", "web"])?;
+    fails_with(&rotate(&cluster, "start", &start)?, "kube-system/coredns-")?;
+    cluster.until_kubectl("-n kube-system delete pods -l k8s-app")?;
     cluster.fetch_kubeconfig("cp1")?;
     let issued = succeeds(rotate(&cluster, "start", &start)?)?;
     ensure!(

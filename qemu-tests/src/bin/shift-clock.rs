@@ -78,7 +78,11 @@ fn trace_parent(offset_file: &Path) -> anyhow::Result<()> {
 
 fn patch_and_resume(pid: i32, offset_file: &Path) {
     let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    if let Err(error) = shift_new_process(pid, offset_file) {
+    // The launcher sets up the machine's time namespace, for which it needs the host's boot time.
+    let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    if !arguments.contains("\0--container-helper\0")
+        && let Err(error) = shift_new_process(pid, offset_file)
+    {
         eprintln!("cannot shift the clock of {}: {error:#}", name.trim());
     }
     if UNTRACED_PROGRAMS
