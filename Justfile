@@ -430,7 +430,7 @@ e2e-kills $RUNS="100" $NETNS_SEED=env("NETNS_SEED", `date +%s`): image
 # adapters, containers and one booted machine on each older Kubernetes minor version | root, QEMU | 45 min a version
 [private]
 e2e-minors *minors="1.36 1.35":
-    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters components e2e-containers stories-minor; done
+    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters components containers-minor stories-minor; done
 
 # rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, on one or two container machines and booted machines | root, QEMU | 2 to 3 h
 [private]
@@ -510,6 +510,9 @@ run-suite-from-1-35 suite filter="": binaries
         image/release.sh target/releases-minors/0.0.1.release
     image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.35 ETCD_MINOR=3.6 image/build.sh); \
         just run-suite {{ suite }} {{ quote(filter) }} "" "$image" "$PWD/target/releases-minors"
+
+[private]
+containers-minor: image default-releases secrets-tools (run-suite "containers-minor")
 
 [private]
 stories-minor: image qemu (run-suite "stories-minor")
