@@ -320,7 +320,7 @@ e2e-previous-release $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): binaries
 e2e-previous-gitops $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): image qemu
     image=$(qemu-tests/earlier-image.sh 0.0.1); PREVIOUS_IMAGE=$image just run-suite previous-gitops previous_release_gitops --no-capture
 
-# a rollout to three control planes, from a release that does not seal rollout records | QEMU, 14 GB of RAM, the Git history | 3 h
+# a rollout to three control planes, from a release that does not seal rollout records | QEMU, 14 GB of RAM, the Git history | an estimated 3 h
 [private]
 e2e-previous-rollout $EARLIER_COMMIT="8e6b4cd4": binaries qemu
     MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_VERSION=0.0.2 image/release.sh target/releases-current/0.0.2.release
@@ -386,7 +386,7 @@ e2e-secure-boot: binaries qemu nextest
     MACHINED_BINARY={{ quote(bin) }}/machined image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
         'qemu-tests/releases.sh "$0" 0.0.1 && just run-suite stories-secure "" "" "$MACHINED_IMAGE" "$0"' "$PWD/target/releases-signed"
 
-# a GPU, LVM and gVisor through reboots and an upgrade, an extension that crashes the kernel, and rollouts of an extension | QEMU | 2 h
+# a GPU, LVM and gVisor through reboots and an upgrade, an extension that crashes the kernel, and rollouts of an extension | QEMU | an estimated 2 h
 [private]
 e2e-extensions filter="": image qemu
     MACHINED_BINARY={{ quote(bin) }}/machined qemu-tests/extensions.sh target/test-extensions virtual-gpu lvm gvisor qemu-tests/extensions/{crash,marker-1}
@@ -438,11 +438,11 @@ e2e-crossing $FILTER="": secrets-tools
     [[ $FILTER == minors ]] || just run-suite-from-1-35 crossing "$FILTER"
     [[ ${FILTER:-minors} != minors ]] || just qemu run-suite-from-1-35 stories-crossing
 
-# the same in one rollout to five container machines, under requests; a stage's name runs the whole test | root | 30 min
+# the same in one rollout to five container machines, under requests; a stage's name runs the whole test | root | an estimated 30 min
 [private]
 e2e-crossing-ha filter="": (run-suite-from-1-35 "crossing-ha" "crossing")
 
-# only the Kubernetes upgrade of crossing-ha | root | 20 min
+# only the Kubernetes upgrade of crossing-ha | root | an estimated 20 min
 [private]
 e2e-raising-ha filter="": binaries
     image=$(MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 image/build.sh); \
