@@ -1,6 +1,6 @@
 module machined.local/gvisor
 
-go 1.27.3
+go 1.27.5
 
 tool (
 	gvisor.dev/gvisor/runsc
