@@ -133,8 +133,8 @@ pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> R
 /// Ignores the health of Kubernetes on machines that are rotating the machine API's CA. That
 /// rotation restarts nothing, and must also work in a damaged cluster.
 ///
-/// In the other passes of a rotation, the rollout waits only on the first machine to confirm that
-/// the restarted components stay up. A config's trial decides itself whether to wait for that.
+/// In the steps that restart Kubernetes components, the rollout waits only on the first machine to
+/// confirm that the components stay up. A config's trial decides itself whether to wait for that.
 fn without_irrelevant_health<'a>(
     rollout: &Rollout,
     observed: &'a RolloutObservation,
@@ -147,9 +147,11 @@ fn without_irrelevant_health<'a>(
                 MachineUpgradeState::Upgrading { .. }
                     | MachineUpgradeState::Proving { ordered: true }
             );
-        if let RolloutStep::KeyRotation(step) = rollout.current_step(machine)
+        let step = rollout.current_step(machine);
+        let restarts_nothing = matches!(step, RolloutStep::KeyRotation(pass) if pass.scope == RotationScope::MachineApi);
+        if step.observes_only_first_machine()
             && let Some(Ok(report)) = observed.to_mut().reports.get_mut(&machine.name)
-            && (step.scope == RotationScope::MachineApi || (report.is_only_observing && !is_first))
+            && (restarts_nothing || (report.is_only_observing && !is_first))
         {
             report.not_ready = None;
         }

@@ -80,6 +80,19 @@ impl RolloutStep {
         }
     }
 
+    /// Whether the other machines only have to become ready, once the first machine's restarted
+    /// components have stayed up. Every etcd member is observed, because each has its own data.
+    pub(super) const fn observes_only_first_machine(self) -> bool {
+        match self {
+            Self::KeyRotation(_) => true,
+            Self::MinorUpgrade(upgrade) => matches!(
+                upgrade.part,
+                VersionedComponent::ApiServer | VersionedComponent::Controllers
+            ),
+            Self::OsUpgrade(_) | Self::Extensions(_) | Self::Config => false,
+        }
+    }
+
     /// Returns why a prepared machine must be prepared again for this step, if it must.
     pub(super) fn reason_to_prepare_again(
         self,

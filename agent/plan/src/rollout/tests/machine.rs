@@ -80,8 +80,10 @@ pub(super) struct SimulatedMachine {
     kubelet_with_os: Option<u16>,
     /// Whether the machine's agent is too old to upgrade the kubelet together with the OS.
     pub ignores_kubelet_with_os: bool,
-    /// The time that the machine waits for crashes after it restarts components with new keys.
+    /// The time that the machine waits for crashes after it restarts components.
     pub observation_seconds: u64,
+    /// The time from which the component of the last minor version upgrade without a reboot responds.
+    upgraded_component_at: Option<u64>,
 }
 
 pub(super) fn old_version() -> OsVersion {
@@ -141,6 +143,7 @@ impl SimulatedMachine {
             kubelet_with_os: None,
             ignores_kubelet_with_os: false,
             observation_seconds: 0,
+            upgraded_component_at: None,
         }
     }
 
@@ -170,9 +173,9 @@ impl SimulatedMachine {
             }
             SimulatedState::Up { from } => {
                 let restart = self.passes.get(&RotationScope::Kubernetes);
-                let is_recent = |(_, at): &(_, u64)| {
-                    (*at..at.saturating_add(self.observation_seconds)).contains(&now)
-                };
+                let restart = restart.map(|(_, at)| *at).or(self.upgraded_component_at);
+                let is_recent =
+                    |at: u64| (at..at.saturating_add(self.observation_seconds)).contains(&now);
                 report.is_only_observing = from <= now && restart.is_some_and(is_recent);
                 report.not_ready = (from > now || report.is_only_observing)
                     .then(|| "the node is not Ready".to_owned())
@@ -308,6 +311,7 @@ impl SimulatedMachine {
             self.state = SimulatedState::Draining { until };
         } else {
             self.state = SimulatedState::Up { from: until };
+            self.upgraded_component_at = Some(until);
             self.set_minors(
                 upgrade.part,
                 DesiredAndRunningMinor {

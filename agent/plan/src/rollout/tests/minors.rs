@@ -70,6 +70,26 @@ fn two_minor_upgrade_respects_skew_and_an_offline_worker_catches_up() {
     }
 }
 
+#[test]
+fn every_etcd_member_is_observed_but_only_the_first_api_server_and_the_first_and_last_controllers()
+{
+    let mut machines = cluster(0, 3, 0);
+    for machine in &mut machines {
+        machine.observation_seconds = 500;
+    }
+    let mut world = World::with_request(machines, minor_upgrade_request(Some(36), Some(7)), 0);
+    world.run_until_phase(RolloutPhase::Done);
+    // The first three requests upgrade the OS, and the last three upgrade the kubelets.
+    let requests = &world.upgrade_requests[3..=12];
+    let observed = requests.windows(2).map(|pair| pair[1].1 - pair[0].1 >= 500);
+    let (etcd, api_servers, controllers) = ([true; 3], [true, false, false], [true, false, true]);
+    assert_eq!(
+        observed.collect::<Vec<_>>(),
+        [etcd, api_servers, controllers].concat(),
+        "{requests:?}"
+    );
+}
+
 fn worker_restarts(world: &World) -> Vec<u32> {
     let workers = world
         .machines
