@@ -35,7 +35,7 @@ default:
 [group('try')]
 demo $MACHINE="auto": preflight setup
     @[[ $MACHINE =~ ^(auto|vm|container)$ ]] || { echo "demo: the argument must be vm or container, not '$MACHINE'" >&2; exit 2; }
-    @.ci/phases.py binaries image $([ "$MACHINE" = container ] || echo qemu) demo-cluster -- "${MACHINE/vm/qemu}"
+    @.ci/phases.py image-inputs image $([ "$MACHINE" = container ] || echo qemu) demo-cluster -- "${MACHINE/vm/qemu}"
 
 # Creates three control planes and a worker as containers, replaces a lost machine and recovers a lost quorum. ARGS go to `cluster create`.
 [group('try')]
@@ -50,6 +50,15 @@ preflight: native
 [private]
 native:
     @[ -z "{{ cross }}" ] || { echo "this recipe runs programs on this host: unset ARCH. To test the arm64 image, run: just e2e arm64" >&2; exit 2; }
+
+# Each of the two builds leaves cores idle while it links or downloads, so they run together if 10 GB of memory are available.
+[private]
+image-inputs:
+    @printf '%s\n' binaries components-and-base | xargs -n 1 -P "$(awk '/^MemAvailable:/ { print ($2 > 1e7 ? 2 : 1) }' /proc/meminfo)" just
+
+[private]
+components-and-base: setup
+    INPUTS_ONLY=1 image/build.sh
 
 [private]
 demo-cluster backend:

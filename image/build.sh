@@ -8,6 +8,7 @@
 # OLDER_KUBERNETES and OLDER_ETCD add older minors (older.sh). ETCD_MINOR=3.6 has that one in place of the newest.
 # ARCH=arm64 or ARCH=x86-64 selects the CPU architecture (architecture.sh). MACHINED_BINARY must be built for that architecture.
 # DEBIAN_TODAY=1 makes the base anew, of the packages that Debian has today.
+# INPUTS_ONLY=1 builds the components and the base, and no image.
 # EXTENSION_LEVEL overrides the image's extension level. Tests use it to simulate a release with another base.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
@@ -256,6 +257,7 @@ base=$bases/$base_key
 exec 9>"$images/.lock"
 flock 9 # two callers would only do the same work twice
 if [ ! -d "$base" ] || [ -n "${DEBIAN_TODAY:-}" ]; then build_base "$base_key"; fi
+[ -z "${INPUTS_ONLY:-}" ] || exit 0
 
 version=${MACHINED_VERSION:-0.0.0}
 [[ $version =~ ^(0|[1-9][0-9]{0,6})(\.(0|[1-9][0-9]{0,6})){2}$ ]] || die "invalid MACHINED_VERSION=$version: use three numbers, such as 1.2.0"
