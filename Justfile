@@ -158,7 +158,7 @@ macos: setup
 outdated image=current_image:
     @image/outdated.sh {{ quote(image) }}
 
-# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade tunnel containers configs gitops pools login join learner load endpoint balancer agents terraform look rollout batches diagnostics secrets sizes.
+# Measures speed and size beside kubeadm. Parts: ready boot encryption upgrade tunnel containers configs gitops pools login join minor learner load endpoint balancer agents terraform look rollout batches diagnostics secrets sizes.
 [group('more checks')]
 bench *parts: native release
     .ci/results.py bench {{ quote(parts) }} image/bench.sh target/release/machined target/release/machinectl {{ parts }}

@@ -21,7 +21,12 @@ if [[ " ${*:-upgrade} " =~ \ (upgrade|containers|rollout)\  ]]; then
     export MACHINED_RELEASES=$here/../target/releases-bench
     MACHINED_VERSION=0.0.1 "$here/release.sh" "$MACHINED_RELEASES/0.0.1.release"
 fi
-[[ ! " ${*:-join} " =~ \ (join|load)\  ]] || "$here/../.ci/tool" docker-registry >/dev/null
+if [[ " ${*:-minor} " == *" minor "* ]]; then
+    TWO_MINORS_IMAGE=$(OLDER_KUBERNETES=1.36 "$here/build.sh")
+    PREVIOUS_KUBERNETES_BINARIES=$(KUBERNETES_MINOR=1.36 "$here/components.sh" kubernetes)
+    export TWO_MINORS_IMAGE PREVIOUS_KUBERNETES_BINARIES
+fi
+[[ ! " ${*:-join} " =~ \ (join|minor|load)\  ]] || "$here/../.ci/tool" docker-registry >/dev/null
 if [[ " ${*:-terraform} " == *" terraform "* ]]; then
     PATH=$PATH:$("$here/../.ci/tool" go tofu)/bin
     export PROVIDER_MIRROR=$here/../target/provider-bench

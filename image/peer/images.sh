@@ -14,7 +14,10 @@ usr_of "$image" "$work/usr.erofs"
 fsck.erofs --extract="$work/usr" "$work/usr.erofs" >/dev/null
 rm "$work/usr.erofs"
 from=$work
-version=$(cat "$work/usr/lib/kubernetes/version")
+version=$("$kubernetes/kubeadm" version -o short)
+# An image has each older minor version in a folder of its own.
+programs=usr/lib/kubernetes/${version%.*}
+[ -d "$work/$programs" ] || programs=usr/lib/kubernetes/bin
 components=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy)
 
 # asked NAME: what kubeadm of that version asks for.
@@ -46,7 +49,7 @@ archive() {
 
 root=$work/root
 if [ -n "$registry" ]; then
-    add "$root" usr/lib/kubernetes/bin/kubelet usr/local/bin/kubernetes
+    add "$root" "$programs/kubelet" usr/local/bin/kubernetes
     for name in "${components[@]}"; do ln -s kubernetes "$root/usr/local/bin/$name"; done
     # The one program that is none of the node image's.
     install -m 755 "$kubernetes/kubectl" "$root/usr/local/bin/kubectl"
@@ -68,7 +71,7 @@ if [ -n "$registry" ]; then
     exit
 fi
 for name in "${components[@]}"; do
-    add "$root" "usr/lib/kubernetes/bin/$name" "usr/local/bin/$name"
+    add "$root" "$programs/$name" "usr/local/bin/$name"
     if [ "$name" = kube-proxy ]; then add_tables "$root"; fi
     pack "$root"
     archive "$(asked "$name")" "/usr/local/bin/$name"

@@ -15,7 +15,7 @@ use super::node::Node;
 use crate::command::{gen_config, gen_enrolment, run_quietly};
 use crate::deadline::Deadline;
 use crate::put;
-use crate::vm::TestDir;
+use crate::vm::{Image, TestDir};
 
 /// The address that the control planes share in clusters with a virtual IP.
 pub const VIRTUAL_IP: &str = "192.0.2.100";
@@ -213,6 +213,13 @@ impl Cluster {
             output.stderr
         );
         Ok(())
+    }
+
+    /// Makes all machines install `image` instead of the image under test.
+    pub fn use_image(&mut self, image: &Image) {
+        for node in &mut self.nodes {
+            node.image = Some(image.clone());
+        }
     }
 
     /// Powers on the named machines.

@@ -1,12 +1,10 @@
 //! Runs real kubeadm on a container machine without the agent. The machine is the node image's Debian
 //! root with a persistent `/etc`, and pulls its container images from the test's registry.
 
-use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::Context;
-use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 
 use super::net::Net;
@@ -52,25 +50,31 @@ impl<'a> Kubeadm<'a> {
 
     /// Serves kubeadm's images in the operator's network.
     pub fn start_registry(home: &Path) -> anyhow::Result<Registry> {
-        let (own, image) = (File::open("/proc/thread-self/ns/net")?, base_image()?);
-        Net::enter_operator_namespace()?;
-        let address = (Ipv4Addr::UNSPECIFIED, 5000).into();
-        let registry = Registry::with_node_binaries_at(address, home, &image);
-        setns(own, CloneFlags::CLONE_NEWNET)?;
-        registry
+        let (address, image) = ((Ipv4Addr::UNSPECIFIED, 5000).into(), base_image()?);
+        Net::in_operator_namespace(|| Registry::with_node_binaries_at(address, home, &image))
     }
 
     /// Installs kubeadm on a machine that has just been powered on, and pulls kubeadm's images.
     pub fn install(node: &'a Node) -> anyhow::Result<Self> {
+        let programs = std::env::var("KUBERNETES_BINARIES").context("no KUBERNETES_BINARIES")?;
+        Self::install_from(node, Path::new(&programs))
+    }
+
+    /// Like [`Self::install`], with the kubeadm in the directory `programs`.
+    pub fn install_from(node: &'a Node, programs: &Path) -> anyhow::Result<Self> {
         crate::until(60, "the machine to boot", || {
             node.sh("systemctl is-active etc.service", 30).map(|_| true)
         })?;
-        let programs = std::env::var("KUBERNETES_BINARIES").context("no KUBERNETES_BINARIES")?;
-        let program = std::fs::read(Path::new(&programs).join("kubeadm"))?;
-        node.write_file("/opt/kubernetes/kubeadm", &program)?;
+        Self(node).copy_program(programs)?;
         let script = include_str!("kubeadm.sh");
         node.sh(&format!("registry={}\n{script}", Self::REGISTRY), 300)?;
         Ok(Self(node))
+    }
+
+    /// Copies kubeadm from the directory `programs` to the machine.
+    pub fn copy_program(&self, programs: &Path) -> anyhow::Result<()> {
+        let program = std::fs::read(programs.join("kubeadm"))?;
+        self.0.write_file("/opt/kubernetes/kubeadm", &program)
     }
 
     /// Runs `kubeadm init`. `settings` has the fields of the `cluster`, `kubelet` and `proxy`

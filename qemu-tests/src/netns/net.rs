@@ -113,6 +113,15 @@ impl Net {
         enter(&format!("/run/netns/{}", lan()))
     }
 
+    /// Moves the calling thread into the operator's network namespace while `work` runs.
+    pub fn in_operator_namespace<T>(work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let own = File::open("/proc/thread-self/ns/net")?;
+        Self::enter_operator_namespace()?;
+        let result = work();
+        move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::Network))?;
+        result
+    }
+
     /// Connects or disconnects a node's network cable.
     pub(super) fn set_link(&self, link: &str, connected: bool) -> anyhow::Result<()> {
         let state = if connected { "up" } else { "down" };

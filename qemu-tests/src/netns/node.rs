@@ -11,6 +11,7 @@ use data_encoding::BASE64;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::Image;
 use crate::command::run;
 
 /// A machine. Dropping it powers it off.
@@ -23,6 +24,8 @@ pub struct Node {
     pub(super) enrolment_bundle: String,
     /// The kernel arguments that an install on a blank disk adds to the image's own.
     kernel_arguments: Vec<String>,
+    /// The image that is installed on a blank disk instead of the image under test.
+    pub(super) image: Option<Image>,
     folder: PathBuf,
     launcher: Option<Pid>,
     /// The position in the console log at which the current boot starts.
@@ -45,6 +48,7 @@ impl Node {
             address: address.to_owned(),
             enrolment_bundle: String::new(),
             kernel_arguments: Vec::new(),
+            image: None,
             folder,
             launcher: None,
             boot_start: 0,

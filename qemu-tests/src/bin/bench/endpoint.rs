@@ -94,7 +94,7 @@ fn add_rows(results: &[[Vec<LoadStats>; 2]; 4], table: &mut Table) {
     };
     for (place, (fault, name)) in FAULTS.into_iter().enumerate() {
         let [ours, peer] = each(place, |stats| stats.gap);
-        let [failed, peers_failed] = each(place, failed_requests);
+        let [failed, peers_failed] = each(place, LoadStats::failed_requests);
         let (gap_row, failed_row) = (
             format!("endpoint, {name}: gap"),
             format!("endpoint, {name}: requests failed"),
@@ -111,14 +111,6 @@ fn add_rows(results: &[[Vec<LoadStats>; 2]; 4], table: &mut Table) {
         };
         table.compare_worst(&failed_row, "", &failed, &peers_failed, allowed_failures);
     }
-}
-
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "the count is at most a few thousand"
-)]
-fn failed_requests(stats: &LoadStats) -> f64 {
-    stats.failed as f64
 }
 
 /// Injects a fault into the machine that holds the setup's address, measures the effect, and

@@ -11,7 +11,7 @@ use crate::settings::Settings;
 use crate::table::Table;
 
 pub const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
-const WORKERS: [&str; 2] = ["w1", "w2"];
+pub const WORKERS: [&str; 2] = ["w1", "w2"];
 
 /// Runs each variant in turn for the configured number of rounds.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
@@ -21,7 +21,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
             measure_machined(&ALL[..1], &[])?,
             measure_machined(&ALL, &[])?,
             measure_machined(&ALL, &WORKERS)?,
-            measure_kubeadm()?,
+            measure_kubeadm(settings)?,
         ];
         eprintln!("bench: round {round}: one, three, five and kubeadm: {efforts:.1?}");
         rounds.push(efforts);
@@ -81,8 +81,8 @@ fn measure_machined(control_planes: &[&str], workers: &[&str]) -> anyhow::Result
     Ok(took)
 }
 
-fn measure_kubeadm() -> anyhow::Result<Effort> {
-    let mut cluster = KubeadmCluster::prepare(&[&ALL[..], &WORKERS].concat())?;
+fn measure_kubeadm(settings: &Settings) -> anyhow::Result<Effort> {
+    let mut cluster = KubeadmCluster::prepare(settings, &[&ALL[..], &WORKERS].concat())?;
     let stopwatch = Stopwatch::start()?;
     cluster.create(&ALL, &WORKERS)?;
     until_pod_resolves_name(&mut cluster.machines, "registry.k8s.io/tools:1")?;
@@ -117,6 +117,11 @@ fn until_pod_resolves_name(cluster: &mut Cluster, image: &str) -> anyhow::Result
             "--server=https://{address}:6443 get --raw /readyz"
         ))?;
     }
+    until_all_nodes_are_ready(cluster)
+}
+
+/// Waits until the control planes and the workers are Ready.
+pub fn until_all_nodes_are_ready(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.until(180, "all Nodes to be Ready", |cluster, deadline| {
         let ready = cluster.ready_nodes(deadline)?;
         ensure!(ready.len() == ALL.len() + WORKERS.len(), "{ready:?}");

@@ -1,10 +1,14 @@
 //! The baseline for the benchmarks of clusters: real kubeadm builds a cluster on container machines,
 //! one control plane at a time as its guide describes.
 
+use std::path::Path;
+
 use anyhow::Context;
-use qemu_tests::netns::{Cluster, ENDPOINT, Kubeadm};
-use qemu_tests::{Registry, put};
+use qemu_tests::netns::{Cluster, ENDPOINT, Kubeadm, Net};
+use qemu_tests::{Image, Registry, put};
 use serde_json::json;
+
+use crate::settings::Settings;
 
 /// Machines that have kubeadm, its container images and a pod network.
 pub struct KubeadmCluster {
@@ -13,11 +17,23 @@ pub struct KubeadmCluster {
 }
 
 impl KubeadmCluster {
-    pub fn prepare(names: &[&str]) -> anyhow::Result<Self> {
+    /// Prepares machines with the newest Kubernetes version.
+    pub fn prepare(settings: &Settings, names: &[&str]) -> anyhow::Result<Self> {
+        Self::prepare_with(names, &settings.image()?, &settings.kubernetes)
+    }
+
+    /// Prepares machines that boot `image`, with the kubeadm in the directory `programs`.
+    pub fn prepare_with(names: &[&str], image: &Image, programs: &Path) -> anyhow::Result<Self> {
         let mut machines = Cluster::without_configs("bench-kubeadm", names)?;
-        let registry = Kubeadm::start_registry(machines.home())?;
+        machines.use_image(image);
+        let mut registry = Kubeadm::start_registry(machines.home())?;
+        if Some(programs.as_os_str()) != std::env::var_os("KUBERNETES_BINARIES").as_deref() {
+            let folders = [image.folder(), programs, machines.home()];
+            let [image, programs, home] = folders.map(|path| path.display().to_string());
+            Net::in_operator_namespace(|| registry.fill("images.sh", &[&image, &programs, &home]))?;
+        }
         for (index, name) in names.iter().enumerate() {
-            let node = Kubeadm::install(machines.power_on_without_agent(name)?)?.0;
+            let node = Kubeadm::install_from(machines.power_on_without_agent(name)?, programs)?.0;
             let config = json!({ "cniVersion": "1.0.0", "name": "bridge", "plugins": [{
                 "type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
                 "ipam": { "type": "host-local", "subnet": format!("10.244.{index}.0/24") },

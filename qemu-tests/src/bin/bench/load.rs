@@ -37,6 +37,17 @@ pub struct LoadStats {
     pub gap: f64,
 }
 
+impl LoadStats {
+    /// Returns the number of failed requests, as the results table takes it.
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "the count is at most a few thousand"
+    )]
+    pub fn failed_requests(&self) -> f64 {
+        self.failed as f64
+    }
+}
+
 impl Load {
     /// Starts sending requests, each with the given timeout.
     pub fn start(client: &Client, to: SocketAddr, timeout: Duration) -> Self {

@@ -24,6 +24,7 @@ mod kubeadm;
 mod learner;
 mod load;
 mod login;
+mod minor;
 mod ours;
 mod peer;
 mod pools;
@@ -69,13 +70,14 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     if settings.wants("tunnel") {
         tunnel::compare(table)?;
     }
-    let parts: [(&str, Part); 16] = [
+    let parts: [(&str, Part); 17] = [
         ("containers", containers::measure),
         ("configs", configs::measure),
         ("gitops", gitops::measure),
         ("pools", pools::measure),
         ("login", login::measure),
         ("join", join::compare),
+        ("minor", minor::compare),
         ("learner", learner::measure),
         ("load", traffic::compare),
         ("endpoint", endpoint::compare),
@@ -142,7 +144,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         "MiB",
         &Vec::from_iter(ours.iter().filter_map(|round| round.memory)),
         &Vec::from_iter(peers.iter().filter_map(|round| round.memory)),
-        0.8,
+        0.78,
     );
     if let Some(agent) = ours.iter().find_map(|round| round.agent.as_ref()) {
         agent.add_rows(table);

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
 /// The names of the benchmarks, in table order.
-const PARTS: [&str; 23] = [
+const PARTS: [&str; 24] = [
     "ready",
     "boot",
     "encryption",
@@ -18,6 +18,7 @@ const PARTS: [&str; 23] = [
     "pools",
     "login",
     "join",
+    "minor",
     "learner",
     "load",
     "endpoint",
@@ -78,6 +79,13 @@ impl Settings {
     /// need it.
     pub fn image(&self) -> anyhow::Result<Image> {
         Image::from_env()
+    }
+
+    /// Returns the image that also has the previous Kubernetes minor version, and the directory of
+    /// that version's binaries.
+    pub fn previous_minor(&self) -> anyhow::Result<(Image, PathBuf)> {
+        let image = Image::open(&path("TWO_MINORS_IMAGE")?)?;
+        Ok((image, path("PREVIOUS_KUBERNETES_BINARIES")?))
     }
 
     /// Returns the node image's directory.

@@ -51,7 +51,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     for round in 1..=settings.rounds {
         let cluster = Cluster::bootstrapped("bench-load", &ALL)?;
         ours.push(measure_under_load(cluster)?);
-        let mut baseline = KubeadmCluster::prepare(&ALL)?;
+        let mut baseline = KubeadmCluster::prepare(settings, &ALL)?;
         baseline.create(&ALL, &[])?;
         peer.push(measure_under_load(baseline.machines)?);
         eprintln!("bench: round {round}: {ours:.1?} against {peer:.1?}");

@@ -30,7 +30,8 @@ impl Cluster {
     /// Powers on a machine with an OS that has no agent.
     pub fn power_on_without_agent(&mut self, name: &str) -> anyhow::Result<&Node> {
         let node = self.node(name)?;
-        let image = node.derive_image(&kubeadm::base_image()?, &kubeadm::kernel_arguments(name))?;
+        let base = node.image.clone().map_or_else(kubeadm::base_image, Ok)?;
+        let image = node.derive_image(&base, &kubeadm::kernel_arguments(name))?;
         node.power_on_from(&image, &Clock::default())?;
         Ok(node)
     }

@@ -28,7 +28,8 @@ const BOOT_LINE: &str = "machinectl: booting with";
 impl Node {
     /// Powers the machine on. A blank disk is installed from the image under test.
     pub fn power_on(&mut self, clock: &Clock) -> anyhow::Result<()> {
-        let image = self.derive_image(&Image::from_env()?, &self.kernel_arguments.join(" "))?;
+        let base = self.image.clone().map_or_else(Image::from_env, Ok)?;
+        let image = self.derive_image(&base, &self.kernel_arguments.join(" "))?;
         self.power_on_from(&image, clock)
     }
 
