@@ -85,7 +85,7 @@ impl Registry {
     }
 
     /// Like [`Self::filled_by`], on an address that includes the loopback interface.
-    fn filled_at(
+    pub(crate) fn filled_at(
         address: SocketAddr,
         home: &Path,
         script: &str,

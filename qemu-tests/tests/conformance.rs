@@ -1,13 +1,13 @@
-//! Runs the full Kubernetes conformance suite, except for tests that have already passed on this
-//! image.
+//! Runs the full Kubernetes conformance suite, on VMs and on container machines.
 
 use std::panic::resume_unwind;
 use std::path::Path;
 
 use anyhow::Context;
-use qemu_tests::conformance::{Results, Suite, on_booted, on_containers};
+use qemu_tests::conformance::{Results, Suite, on_booted, on_container_workers, on_containers};
 use qemu_tests::{Image, emulated};
 
+/// Skips the tests that have already passed on this image.
 #[test]
 fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
     let (image, suite) = (Image::from_env()?, Suite::load()?);
@@ -51,4 +51,21 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
     });
     eprint!("{}", results.report(&suite.tests)?);
     api.and(rest)
+}
+
+/// Unlike the test above, this test keeps no result of an earlier run.
+#[test]
+fn conformance_tests_pass_on_container_machines_in_one_run() -> anyhow::Result<()> {
+    let suite = Suite::load()?;
+    let results_dir =
+        std::env::var_os("CONFORMANCE_RESULTS").context("run `just e2e conformance-containers`")?;
+    let folder = Path::new(&results_dir).join("containers");
+    if folder.exists() {
+        std::fs::remove_dir_all(&folder)?;
+    }
+    let results = Results::open(&folder)?;
+    let tests = suite.matching(std::env::var("FOCUS").unwrap_or_default().split('|'))?;
+    let outcome = on_container_workers(&suite, &tests, &results);
+    eprint!("{}", results.report(&suite.tests)?);
+    outcome
 }

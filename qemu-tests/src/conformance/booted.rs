@@ -1,10 +1,8 @@
 //! Runs conformance tests on the cluster that the suite requires: two schedulable VMs, and a
 //! registry with the suite's images.
 
-use anyhow::Context;
-
 use super::results::Results;
-use super::run::{Target, run};
+use super::run::{Target, parallelism_from_env, run};
 use super::suite::{Suite, Test};
 use crate::{
     Image, Machine, REGISTRY, Registry, Spec, TestDir, TwoNodes, emulated, kubectl, machinectl,
@@ -69,19 +67,6 @@ pub fn on_booted(
     drop((machines, registry));
     shop.done();
     Ok(())
-}
-
-fn parallelism_from_env() -> anyhow::Result<usize> {
-    let Ok(value) = std::env::var("CONFORMANCE_AT_ONCE") else {
-        return Ok(6);
-    };
-    let number = value
-        .parse()
-        .ok()
-        .filter(|number| (1..=64).contains(number));
-    number.with_context(|| {
-        format!("CONFORMANCE_AT_ONCE is {value}, but must be a number from 1 to 64")
-    })
 }
 
 /// Returns the settings of both machines: a registry mirror for all images, and kubelet options.

@@ -8,6 +8,6 @@ mod run;
 mod suite;
 
 pub use booted::on_booted;
-pub use containers::on_containers;
+pub use containers::{on_container_workers, on_containers};
 pub use results::Results;
 pub use suite::{Suite, Test};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context, anyhow, ensure};
 
 use super::results::Results;
 use super::suite::{Suite, Test};
@@ -28,6 +28,20 @@ pub(super) struct Target {
     pub(super) runs_pods: bool,
     /// How many tests can run at the same time.
     pub(super) parallelism: usize,
+}
+
+/// Returns how many tests with pods run at the same time.
+pub(super) fn parallelism_from_env() -> anyhow::Result<usize> {
+    let Ok(value) = std::env::var("CONFORMANCE_AT_ONCE") else {
+        return Ok(6);
+    };
+    let number = value
+        .parse()
+        .ok()
+        .filter(|number| (1..=64).contains(number));
+    number.with_context(|| {
+        format!("CONFORMANCE_AT_ONCE is {value}, but must be a number from 1 to 64")
+    })
 }
 
 /// Runs each test once, prints a line for each, and fails if any test fails.
