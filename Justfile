@@ -318,7 +318,7 @@ e2e-soak-invariants: image (run-suite "soak-invariants" "soak" "--no-capture")
 
 # a control plane on an encrypted mirror and a worker, from the previous release: rollout, rollback, and both clients | QEMU, the Git history | 1 h
 [private]
-e2e-previous-release $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): binaries qemu
+e2e-previous-release $EARLIER_COMMIT=env("EARLIER_COMMIT", "6031845d"): binaries qemu helm
     MACHINED_BINARY={{ quote(bin) }}/machined MACHINED_VERSION=0.0.2 image/release.sh target/releases-current/0.0.2.release
     image=$(qemu-tests/earlier-image.sh 0.0.1); agent=$(qemu-tests/earlier-agent.sh); \
         PREVIOUS_MACHINECTL="${agent%/*}/machinectl" CURRENT_MACHINECTL={{ quote(bin) }}/machinectl \

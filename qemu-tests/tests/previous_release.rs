@@ -1,8 +1,11 @@
 //! Tests the upgrade from the previous release's real image to the current release, and the rollback.
-//! The control plane runs on an encrypted mirror.
+//! The control plane runs on an encrypted mirror, and the cluster has the WireGuard tunnel and a chart.
 //!
 //! `MACHINECTL` is the previous release's client, so that release creates the secrets, the configs
 //! and the disks.
+
+#[path = "previous_release/features.rs"]
+mod features;
 
 use std::path::{Path, PathBuf};
 
@@ -67,7 +70,7 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
     let old_client = binary("MACHINECTL", "previous release's machinectl")?;
     let new_client = binary("CURRENT_MACHINECTL", "machinectl")?;
     let current = release(CURRENT)?;
-    let cluster = Cluster::boot()?;
+    let mut cluster = Cluster::boot()?;
     let kubeconfig = cluster.bootstrap(&old_client)?;
     apply(cluster.rig.home(), &kubeconfig, "database.yaml", DATABASE)?;
 
@@ -82,8 +85,8 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
     let before = identities()?;
     // A failed command does not end the test, so that one run of an hour finds all such failures.
     let mut failures = Vec::new();
-    let mut records = String::new();
-    let mut check = |version: &str| {
+    let (mut records, mut tunnel_keys, mut chart_secrets) = (String::new(), None, None);
+    let mut check = |cluster: &mut Cluster, version: &str| {
         eprintln!("checking version {version}");
         for client in [&old_client, &new_client] {
             for error in cluster.failed_commands(client, version) {
@@ -94,25 +97,37 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
         }
         cluster.rig.assert_unlocked_and_in_sync(&cluster.cp1)?;
         append_record(&kubeconfig, &mut records, version)?;
+        features::check_tunnel(&kubeconfig, &mut cluster.w1, &mut tunnel_keys)?;
         ensure!(identities()? == before, "an object was lost or recreated");
         anyhow::Ok(())
     };
-    check(PREVIOUS)?;
-    let direct = cluster.apply_file(
-        &new_client,
-        PREVIOUS,
-        "directly, because an agent is too old",
-    );
+    let mut apply_file = |cluster: &Cluster, client: &Path, step: &str, expected: &str| {
+        cluster.apply_file(client, step, expected)?;
+        features::check_chart(&kubeconfig, step, &mut chart_secrets).context(step.to_owned())
+    };
+    check(&mut cluster, PREVIOUS)?;
+    let (chart, too_old) = ("apps/settings", "directly, because an agent is too old");
+    let mut results = vec![
+        apply_file(&cluster, &old_client, "installed", chart),
+        apply_file(&cluster, &new_client, "direct", too_old),
+    ];
 
     eprintln!("upgrading");
     cluster.run(&old_client, &["rollout", "start", &current, "--wait"], CP1)?;
-    check(CURRENT)?;
-    let rolled_out = cluster.apply_file(&new_client, CURRENT, "in a rollout");
+    check(&mut cluster, CURRENT)?;
+    results.push(apply_file(&cluster, &old_client, "upgraded", chart));
+    results.push(apply_file(
+        &cluster,
+        &new_client,
+        "rolled-out",
+        "in a rollout",
+    ));
 
     eprintln!("rolling back");
     cluster.run(&new_client, &["rollback"], W1)?;
     cluster.run(&old_client, &["rollback"], CP1)?;
-    check(PREVIOUS)?;
+    check(&mut cluster, PREVIOUS)?;
+    results.push(apply_file(&cluster, &old_client, "rolled-back", chart));
     // The config rollout's record must not keep the previous release from starting a rollout.
     let next = cluster.run(
         &old_client,
@@ -120,7 +135,7 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
         CP1,
     );
 
-    let results = [direct, rolled_out, next.map(drop)].into_iter();
+    let results = results.into_iter().chain([next.map(drop)]);
     failures.extend(results.filter_map(|result| Some(format!("{:#}", result.err()?))));
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     let Cluster { cp1, w1, rig } = cluster;
@@ -141,6 +156,7 @@ impl Cluster {
     fn boot() -> anyhow::Result<Self> {
         let (image, test_dir) = (Image::from_env()?, TestDir::new("previous-release")?);
         let nodes = TwoNodes::generate(test_dir.path(), "")?;
+        features::turn_on_tunnel(&nodes.documents)?;
         let [control_plane, worker] = [nodes.control_plane, nodes.worker].map(|spec| Spec {
             server: Some(Server {
                 instruction_clock: true,
@@ -194,14 +210,15 @@ impl Cluster {
         self.run(client, &["apply-config", "-f", &config], &[name])
     }
 
-    /// Applies a cluster file that adds a ConfigMap with `version` in its name. The plan must contain `path`.
-    fn apply_file(&self, client: &Path, version: &str, path: &str) -> anyhow::Result<()> {
+    /// Applies a cluster file that has `step` in a ConfigMap's name and in a chart's values. The plan must
+    /// contain `expected`.
+    fn apply_file(&self, client: &Path, step: &str, expected: &str) -> anyhow::Result<()> {
         let folder = self
             .rig
             .config
             .parent()
             .context("the config has no directory")?;
-        let file = self.rig.home().join(format!("cluster-{version}.yaml"));
+        let file = self.rig.home().join(format!("cluster-{step}.yaml"));
         let (from, name) = (
             format!("--from={}", folder.display()),
             file.display().to_string(),
@@ -213,12 +230,14 @@ impl Cluster {
             BOTH,
         )?;
         let object = format!(
-            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: v{version}, namespace: default}}}}"
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {step}, namespace: default}}}}"
         );
         put(&self.rig.home().join("object.yaml"), &object)?;
         put(
             &file,
-            &(std::fs::read_to_string(&file)? + "manifests: [object.yaml]\n"),
+            &(std::fs::read_to_string(&file)?
+                + "manifests: [object.yaml]\n"
+                + &features::charts(step)),
         )?;
         let run = |args: &[&str]| {
             other_machinectl(
@@ -229,7 +248,7 @@ impl Cluster {
             )
         };
         let plan = run(&["apply", "--yes"])?;
-        ensure!(plan.contains(path), "{plan}");
+        ensure!(plan.contains(expected), "{plan}");
         run(&["diff", "--exit-code"]).map(drop)
     }
 
@@ -239,7 +258,8 @@ impl Cluster {
         for (command, names) in COMMANDS {
             results.push(self.run(client, &command.split(' ').collect::<Vec<_>>(), names));
         }
-        results.extend(BOTH.iter().map(|name| self.apply_config(client, name)));
+        // The control plane's first config would remove the chart's record.
+        results.push(self.apply_config(client, "w1"));
         let fetched = self.rig.home().join("fetched-kubeconfig");
         let fetched = fetched.display().to_string();
         results.push(self.run(client, &["kubeconfig", "-o", &fetched], CP1));
