@@ -2,11 +2,12 @@
 # conformance.sh SUITE REGISTRY: pushes the container images that Kubernetes' conformance tests ask for to the URL REGISTRY, and prints
 # a line for each: name, tag and digest. They follow the Dockerfiles in upstream's test/images, with Debian's programs for Alpine's.
 # SUITE is the folder that `components.sh conformance` prints. ARCH selects the architecture of the images.
+# Without REGISTRY, the script only downloads its packages, for a later call in a network that has no route to them.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/../lib.sh"
 . "$here/containers.sh"
-suite=$(readlink -f "$1") registry=$2
+suite=$(readlink -f "$1") registry=${2:-}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/root
@@ -17,6 +18,7 @@ etcd=$("$here/../components.sh" etcd)
 programs=$suite
 ! is_cross_build || programs=$("$here/../components.sh" conformance)
 from=$(debian_unpacked bash bind9-dnsutils busybox-static curl iproute2 libc-bin netcat-openbsd nginx socat)
+[ -n "$registry" ] || exit 0
 "$suite/e2e.test" --list-images 2>/dev/null >"$work/asked"
 
 # made NAME: what is in the folder becomes the layer of this name.
