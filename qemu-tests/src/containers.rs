@@ -1,13 +1,11 @@
 //! A cluster from `machinectl cluster create --backend container`, with access to its machines.
 
-use std::fs::File;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use nix::sched::{CloneFlags, setns};
 
 use crate::{
     Deadline, Image, LocalCluster, Machine, Spec, TestDir, add_network_config, create_seed_disk,
@@ -244,12 +242,8 @@ ethernets:
 
     /// Moves the calling thread into the cluster's network while `work` runs.
     pub fn with_network<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let own = File::open("/proc/thread-self/ns/net")?;
-        let network = File::open(format!("/proc/{}/ns/net", self.pid_in("network/pid")?))?;
-        setns(network, CloneFlags::CLONE_NEWNET)?;
-        let result = work();
-        setns(own, CloneFlags::CLONE_NEWNET)?;
-        result
+        let network = format!("/proc/{}/ns/net", self.pid_in("network/pid")?);
+        crate::netns::in_namespace(&network, work)
     }
 
     /// Returns the PID in a file of the cluster's directory, such as `cp1.pid` or `network/pid`.

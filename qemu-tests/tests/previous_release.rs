@@ -135,6 +135,11 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
         CP1,
     );
 
+    // This comes last, because the control plane's first config has no chart.
+    for client in [&old_client, &new_client] {
+        results.push(cluster.apply_config(client, "cp1").map(drop));
+    }
+
     let results = results.into_iter().chain([next.map(drop)]);
     failures.extend(results.filter_map(|result| Some(format!("{:#}", result.err()?))));
     ensure!(failures.is_empty(), "{}", failures.join("\n"));

@@ -73,7 +73,8 @@ impl<'a> Kubeadm<'a> {
 
     /// Copies kubeadm from the directory `programs` to the machine.
     pub fn copy_program(&self, programs: &Path) -> anyhow::Result<()> {
-        let program = std::fs::read(programs.join("kubeadm"))?;
+        let path = programs.join("kubeadm");
+        let program = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
         self.0.write_file("/opt/kubernetes/kubeadm", &program)
     }
 

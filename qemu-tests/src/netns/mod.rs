@@ -16,6 +16,7 @@ pub use cluster::{Cluster, VIRTUAL_IP};
 pub use etcd::{EtcdMemberStatus, LocalEtcdctl};
 pub use kubeadm::Kubeadm;
 pub use load::Load;
+pub(crate) use net::in_namespace;
 pub use net::{ENDPOINT, Net};
 pub use node::Node;
 pub use operator::Member;

@@ -115,11 +115,7 @@ impl Net {
 
     /// Moves the calling thread into the operator's network namespace while `work` runs.
     pub fn in_operator_namespace<T>(work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let own = File::open("/proc/thread-self/ns/net")?;
-        Self::enter_operator_namespace()?;
-        let result = work();
-        move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::Network))?;
-        result
+        in_namespace(&format!("/run/netns/{}", lan()), work)
     }
 
     /// Connects or disconnects a node's network cable.
@@ -162,6 +158,19 @@ pub(super) fn enter(namespace: &str) -> anyhow::Result<()> {
     let file = File::open(namespace).with_context(|| format!("open {namespace}"))?;
     let kind = Some(LinkNameSpaceType::Network);
     move_into_link_name_space(file.as_fd(), kind).with_context(|| format!("enter {namespace}"))
+}
+
+/// Moves the calling thread into the network namespace at this path while `work` runs.
+pub(crate) fn in_namespace<T>(
+    namespace: &str,
+    work: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let own = File::open("/proc/thread-self/ns/net")?;
+    enter(namespace)?;
+    let result = work();
+    move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::Network))
+        .with_context(|| format!("leave {namespace}"))?;
+    result
 }
 
 fn ip(args: &[&str]) -> anyhow::Result<()> {

@@ -133,8 +133,9 @@ pub fn plan_rollout_pass(previous: &Rollout, observed: &RolloutObservation) -> R
 /// Ignores the health of Kubernetes on machines that are rotating the machine API's CA. That
 /// rotation restarts nothing, and must also work in a damaged cluster.
 ///
-/// In the steps that restart Kubernetes components, the rollout waits only on the first machine to
-/// confirm that the components stay up. A config's trial decides itself whether to wait for that.
+/// Also skips the stabilization period after a component restart on all but the first machine, if
+/// [`RolloutStep::observes_only_first_machine`] allows that. In a config rollout, the config's trial
+/// handles the stabilization period.
 fn without_irrelevant_health<'a>(
     rollout: &Rollout,
     observed: &'a RolloutObservation,

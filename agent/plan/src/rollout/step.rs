@@ -80,8 +80,8 @@ impl RolloutStep {
         }
     }
 
-    /// Whether the other machines only have to become ready, once the first machine's restarted
-    /// components have stayed up. Every etcd member is observed, because each has its own data.
+    /// Whether only the step's first machine must complete the stabilization period after its
+    /// components restart. Every etcd member must complete that period, because each has its own data.
     pub(super) const fn observes_only_first_machine(self) -> bool {
         match self {
             Self::KeyRotation(_) => true,
