@@ -97,7 +97,7 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
         }
         cluster.rig.assert_unlocked_and_in_sync(&cluster.cp1)?;
         append_record(&kubeconfig, &mut records, version)?;
-        features::check_tunnel(&kubeconfig, &mut cluster.w1, &mut tunnel_keys)?;
+        features::check_tunnel(&kubeconfig, &mut cluster.cp1, &mut tunnel_keys)?;
         ensure!(identities()? == before, "an object was lost or recreated");
         anyhow::Ok(())
     };

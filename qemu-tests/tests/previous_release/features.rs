@@ -27,11 +27,9 @@ pub fn turn_on_tunnel(documents: &Path) -> anyhow::Result<()> {
 /// nodes have the keys that the first check stored in `first_keys`.
 pub fn check_tunnel(
     kubeconfig: &Path,
-    worker: &mut Machine,
+    control_plane: &mut Machine,
     first_keys: &mut Option<String>,
 ) -> anyhow::Result<()> {
-    let mut received = || worker.sh("cat /sys/class/net/cni-wg/statistics/rx_packets", 120);
-    let before = received()?;
     // Nothing listens on this port, so the pod's refusal is its response.
     let request = ["get", "--raw=/api/v1/namespaces/default/pods/db-0:9/proxy/"];
     until(600, "the API server to reach the pod", || {
@@ -39,7 +37,13 @@ pub fn check_tunnel(
         Ok(error
             .is_some_and(|error| format!("{error:#}").contains(":9: connect: connection refused")))
     })?;
-    ensure!(received()? != before, "the request bypassed the tunnel");
+    let address = ["get", "pod/db-0", "-ojsonpath={.status.podIP}"];
+    let address = kubectl(kubeconfig, &address, 120)?;
+    let route = control_plane.sh(&format!("ip -color=never route get {address}"), 120)?;
+    ensure!(
+        route.contains(" dev cni-wg "),
+        "the route to the pod bypasses the tunnel: {route}"
+    );
     let query = format!("-ojsonpath={{.items[*].metadata.annotations.{KEY_ANNOTATION}}}");
     let keys = kubectl(kubeconfig, &["get", "nodes", &query], 120)?;
     ensure!(keys.split_whitespace().count() == 2, "the keys are {keys}");
