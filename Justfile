@@ -468,7 +468,8 @@ e2e-conformance $FOCUS="": (conformance-suite-for "") image qemu
 e2e-conformance-containers $FOCUS="": (conformance-suite-for "") image
     @.ci/tool docker-registry >/dev/null
     suite=$(image/components.sh conformance); image/peer/conformance.sh "$suite"
-    CONFORMANCE_RESULTS="{{ cache }}/conformance" just run-suite conformance-containers conformance --no-capture
+    # Each test is a process that first registers thousands of tests. With fewer garbage collections, that takes a third less CPU time.
+    GOGC=400 CONFORMANCE_RESULTS="{{ cache }}/conformance" just run-suite conformance-containers conformance --no-capture
 
 # A phase of `test`. It records no result, so that `test` leaves the checkout unchanged.
 [private]
