@@ -142,8 +142,8 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     table.compare(
         "memory in use with all pods running | with kubeadm",
         "MiB",
-        &Vec::from_iter(ours.iter().filter_map(|round| round.memory)),
-        &Vec::from_iter(peers.iter().filter_map(|round| round.memory)),
+        &each(|round| round.memory),
+        &theirs(|round| round.memory),
         0.78,
     );
     if let Some(agent) = ours.iter().find_map(|round| round.agent.as_ref()) {

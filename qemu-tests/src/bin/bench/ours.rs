@@ -17,8 +17,8 @@ pub struct MachinedRound {
     /// Seconds from the same start until the machine is settled, which includes applying the
     /// cluster's and kube-proxy's objects.
     pub settled: f64,
-    /// Memory in use once all pods are running, in MiB. Only the first round measures it.
-    pub memory: Option<f64>,
+    /// Memory in use once all pods are running, in MiB.
+    pub memory: f64,
     /// The idle agent's resource use afterwards. Only the first round measures it.
     pub agent: Option<IdleAgentStats>,
 }
@@ -70,15 +70,10 @@ pub fn round(settings: &Settings, round: usize) -> anyhow::Result<MachinedRound>
     let settled = vitals::uptime(&log)? - start;
     eprintln!("bench: machined: settled after {settled:.1} s");
 
-    let (mut memory, mut agent) = (None, None);
-    if round == 1 {
-        memory = Some(vitals::memory_in_use(
-            &machine,
-            Path::new(&kubeconfig),
-            &log,
-        )?);
-        agent = Some(agent::measure_idle(home, &node)?);
-    }
+    let memory = vitals::memory_in_use(&machine, Path::new(&kubeconfig), &log)?;
+    let agent = (round == 1)
+        .then(|| agent::measure_idle(home, &node))
+        .transpose()?;
     machine.cut_power();
     shop.done();
     Ok(MachinedRound {

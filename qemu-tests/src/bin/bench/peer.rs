@@ -22,8 +22,8 @@ pub struct Round {
     pub ready: f64,
     /// Seconds of guest time that `kubeadm init` took.
     pub ended: f64,
-    /// Memory in use once all pods are running, in MiB. Only the first round measures it.
-    pub memory: Option<f64>,
+    /// Memory in use once all pods are running, in MiB.
+    pub memory: f64,
 }
 
 /// A machine disk whose containerd store already holds the control plane's container images.
@@ -99,9 +99,7 @@ impl Peer {
         let ended =
             ended.with_context(|| format!("the console line {end_line:?} has no duration"))?;
         eprintln!("bench: kubeadm: init finished after {ended:.1} s");
-        let memory = (round == 1)
-            .then(|| vitals::memory_in_use(&machine, &kubeconfig, &log))
-            .transpose()?;
+        let memory = vitals::memory_in_use(&machine, &kubeconfig, &log)?;
         machine.cut_power();
         Ok(Round {
             ready,
