@@ -14,12 +14,8 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a pass is at least this multiple of the pass's CPU time. Reconciling thus uses
 /// at most a tenth of a CPU, which matters if CPUs are slow or shared by machines that wait for
 /// each other. Time spent waiting, such as for a remote API server, extends the pause only by the
-/// same amount, up to [`MAX_PAUSE_FOR_WAITING`].
+/// same amount.
 const PAUSE_PER_CPU_TIME: u32 = 9;
-
-/// A pass that runs into a request's timeout, as with an etcd learner that does not serve yet, has
-/// already paused for seconds. A pause of the same length would only delay the next step.
-const MAX_PAUSE_FOR_WAITING: Duration = Duration::from_secs(1);
 
 /// Returns the pause for an unsettled machine after `idle_passes` passes without a change.
 /// `wall_time` and `cpu_time` are those of the last pass.
@@ -35,7 +31,7 @@ pub(super) fn pass_interval_while_converging(
     };
     pause.max(
         (cpu_time * PAUSE_PER_CPU_TIME)
-            .max(wall_time.min(MAX_PAUSE_FOR_WAITING))
+            .max(wall_time)
             .min(SLOW_POLL_INTERVAL),
     )
 }
@@ -129,11 +125,6 @@ mod tests {
         );
         // The pass spent most of its time waiting rather than using the CPU.
         assert_eq!(pass_interval_while_converging(0, slow, quick), slow);
-        let timeout = Duration::from_secs(5);
-        assert_eq!(
-            pass_interval_while_converging(0, timeout, quick),
-            Duration::from_secs(1)
-        );
         // The pause is capped however slow the pass was, because the awaited change may have
         // happened.
         let minute = Duration::from_secs(60);
