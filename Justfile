@@ -53,7 +53,7 @@ native:
 
 # Each of the two builds leaves cores idle while it links or downloads, so they run together if 10 GB of memory are available.
 [private]
-image-inputs:
+image-inputs: setup
     @printf '%s\n' binaries components-and-base | xargs -n 1 -P "$(awk '/^MemAvailable:/ { print ($2 > 1e7 ? 2 : 1) }' /proc/meminfo)" just
 
 [private]
