@@ -3,12 +3,14 @@
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rustix::net::sockopt;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 /// How long a backend may take to accept a connection.
@@ -18,8 +20,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// without a response.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause between readiness checks of an API server.
+/// The interval between readiness checks of an API server.
 const READINESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Limits how long a curl process outlives a killed load balancer.
+const CHECKS_PER_PROCESS: u32 = 20;
 
 /// A control plane machine.
 struct Server {
@@ -106,22 +111,43 @@ async fn accept(listener: TcpListener, port: u16, to: Arc<[Server]>) -> anyhow::
 /// Polls one backend's `/readyz` forever and records the result.
 async fn poll_readiness(to: Arc<[Server]>, index: usize) {
     let server = &to[index];
-    let url = format!("https://{}/readyz", SocketAddr::new(server.ip, 6443));
     loop {
         if server.disabled.load(Ordering::Relaxed) {
             server.record_check(false);
-            tokio::time::sleep(READINESS_INTERVAL).await;
-            continue;
+        } else if let Err(error) = run_checks(server).await {
+            eprintln!("load balancer: cannot check {}: {error:#}", server.ip);
+            server.record_check(false);
         }
-        let curl = tokio::process::Command::new("curl")
-            .args(["--silent", "--insecure", "--fail", "--max-time", "1"])
-            .args(["--output", "/dev/null", &url])
-            .kill_on_drop(true)
-            .status();
-        let ready = curl.await.is_ok_and(|status| status.success());
-        server.record_check(ready);
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
+}
+
+/// Runs a series of checks in one curl process, until the series ends or the server is disabled.
+/// A process and a TLS handshake for each check would use as much CPU time as the cluster's etcd.
+async fn run_checks(server: &Server) -> anyhow::Result<()> {
+    let address = SocketAddr::new(server.ip, 6443);
+    // curl sends one request for each number in the range, and does not send the fragment.
+    let urls = format!("https://{address}/readyz#[1-{CHECKS_PER_PROCESS}]");
+    let rate = format!("{}/m", 60_000 / READINESS_INTERVAL.as_millis());
+    let mut curl = tokio::process::Command::new("curl")
+        .args(["--silent", "--insecure", "--http1.1", "--max-time", "1"])
+        // Unlike standard output, standard error is not buffered.
+        .args(["--write-out", "%{stderr}%{http_code}\n"])
+        .args(["--rate", &rate, &urls])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .context("start curl")?;
+    let mut codes = BufReader::new(curl.stderr.take().context("curl has no pipe")?).lines();
+    while let Some(code) = codes.next_line().await? {
+        if server.disabled.load(Ordering::Relaxed) {
+            break;
+        }
+        ensure!(code.parse::<u16>().is_ok(), "curl printed {code:?}");
+        server.record_check(code == "200");
+    }
+    Ok(())
 }
 
 /// Returns the servers to try for a new connection, in order. Ready servers take turns.
