@@ -137,7 +137,9 @@ fn cluster_on_the_previous_release_is_upgraded_and_rolled_back_without_loss() ->
 
     // This comes last, because the control plane's first config has no chart.
     for client in [&old_client, &new_client] {
-        results.push(cluster.apply_config(client, "cp1").map(drop));
+        let removes_chart = ["--allow-chart-changes"];
+        let applied = cluster.apply_config(client, "cp1", &removes_chart);
+        results.push(applied.map(drop));
     }
 
     let results = results.into_iter().chain([next.map(drop)]);
@@ -188,7 +190,7 @@ impl Cluster {
         eprintln!("bootstrapping");
         let wait = ["status", "--wait", "--timeout", "10h"];
         self.run(client, &["bootstrap"], CP1)?;
-        self.apply_config(client, "w1")?;
+        self.apply_config(client, "w1", &[])?;
         let serving = "w1 is serving the machine API";
         self.w1.console(serving, BOOT_TIMEOUT)?;
         self.run(client, &wait, BOTH)?;
@@ -209,10 +211,11 @@ impl Cluster {
         other_machinectl(client, self.rig.home(), &args, 3600)
     }
 
-    fn apply_config(&self, client: &Path, name: &str) -> anyhow::Result<String> {
+    fn apply_config(&self, client: &Path, name: &str, flags: &[&str]) -> anyhow::Result<String> {
         let config = self.rig.config.with_file_name(format!("{name}.yaml"));
         let config = config.display().to_string();
-        self.run(client, &["apply-config", "-f", &config], &[name])
+        let args = [&["apply-config", "-f", &config], flags].concat();
+        self.run(client, &args, &[name])
     }
 
     /// Applies a cluster file that has `step` in a ConfigMap's name and in a chart's values. The plan must
@@ -264,7 +267,7 @@ impl Cluster {
             results.push(self.run(client, &command.split(' ').collect::<Vec<_>>(), names));
         }
         // The control plane's first config would remove the chart's record.
-        results.push(self.apply_config(client, "w1"));
+        results.push(self.apply_config(client, "w1", &[]));
         let fetched = self.rig.home().join("fetched-kubeconfig");
         let fetched = fetched.display().to_string();
         results.push(self.run(client, &["kubeconfig", "-o", &fetched], CP1));
