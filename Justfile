@@ -463,7 +463,7 @@ e2e-conformance $FOCUS="": (conformance-suite-for "") image qemu
     @.ci/tool docker-registry >/dev/null
     CONFORMANCE_RESULTS="{{ cache }}/conformance" just run-suite conformance "" --no-capture
 
-# all of Kubernetes' conformance tests in one run, on three container machines; FOCUS selects by name | root | an estimated 1 h
+# all of Kubernetes' conformance tests in one run, on three container machines; FOCUS selects by name | root | 45 min
 [private]
 e2e-conformance-containers $FOCUS="": (conformance-suite-for "") image
     @.ci/tool docker-registry >/dev/null
