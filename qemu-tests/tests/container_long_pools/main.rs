@@ -1,6 +1,7 @@
 //! Tests worker pools on container machines.
 
 mod admission;
+mod automatic_rollout;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -76,7 +76,7 @@ fn could_lock_out_operator(update: &ConfigDifference) -> bool {
     .any(|field| update.changes_field(field))
 }
 
-fn has_finished(rollout: &v1::Rollout) -> bool {
+pub(super) fn has_finished(rollout: &v1::Rollout) -> bool {
     RolloutPhase::parse(&rollout.state).is_some_and(RolloutPhase::has_ended)
         && trying(rollout).next().is_none()
 }
@@ -117,9 +117,12 @@ impl Executor<'_> {
         let name = &self.cluster.file.definition.name;
         let described = steps.first().map(|step| report::describe(step, self.plan));
         crate::tell!("==> {name}: {}", described.unwrap_or_default());
-        let id = Box::pin(self.store_configs(steps)).await?;
         let mut control_planes = ControlPlaneClient::for_whole_context(self.new_session());
-        let started = Box::pin(self.start_config_rollout(&mut control_planes, id)).await?;
+        let start = async || {
+            let id = Box::pin(self.store_configs(steps)).await?;
+            Box::pin(self.start_config_rollout(&mut control_planes, id)).await
+        };
+        let started = Box::pin(self.retry_after_pool_rollout(start)).await?;
 
         let (included, left_out): (Vec<_>, Vec<_>) = steps
             .iter()

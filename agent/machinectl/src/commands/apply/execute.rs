@@ -394,11 +394,11 @@ impl Executor<'_> {
     async fn run_rollout(&self, target: Option<&RolloutTarget>) -> Result<(), Failure> {
         let request = target.map(|target| self.rollout_request(target));
         let timeout = self.args.rollout_timeout;
-        let followed = Box::pin(start_and_follow(
-            self.new_session(),
-            request.as_ref(),
-            timeout,
-        ));
+        let start = async || {
+            let session = self.new_session();
+            Box::pin(start_and_follow(session, request.as_ref(), timeout)).await
+        };
+        let followed = Box::pin(self.retry_after_pool_rollout(start));
         let ended = if self.survey.config_rollout.is_some() && request.is_none() {
             Box::pin(self.while_contacting_machines(followed)).await?
         } else {

@@ -1,11 +1,13 @@
 //! The worker pools in `diff` and `apply`. Only the control planes connect to the members.
 
 use machine_cluster::survey::PoolMember;
+use machine_plan::rollout::POOL_ROLLOUT_NAME;
 use machined_proto::v1;
 
+use super::config_rollout::has_finished;
 use super::execute::Executor;
 use crate::client::connection::ApiConnection;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::operations::pools::list_pools;
 use crate::operations::rollout::{ControlPlaneClient, require_done};
 use crate::options::rollout::RolloutWaitArgs;
@@ -35,8 +37,8 @@ impl Executor<'_> {
     pub(super) async fn update_pools(&self) -> Result<(), Failure> {
         let mut control_planes = ControlPlaneClient::for_whole_context(self.new_session());
         for _ in 0..MAX_ROLLOUTS {
-            let Some(started) = Box::pin(self.start_pool_rollout(&mut control_planes)).await?
-            else {
+            let start = async || Box::pin(self.start_pool_rollout(&mut control_planes)).await;
+            let Some(started) = Box::pin(self.retry_after_pool_rollout(start)).await? else {
                 break;
             };
             crate::tell!(
@@ -56,6 +58,37 @@ impl Executor<'_> {
             })?;
         }
         Ok(())
+    }
+
+    /// Runs `start`, which starts a rollout. The control planes may have started an automatic pool
+    /// rollout since the survey, and then refuse any other. In that case, follows the pool rollout
+    /// and runs `start` again.
+    pub(super) async fn retry_after_pool_rollout<T>(
+        &self,
+        mut start: impl AsyncFnMut() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let refusal = match start().await {
+            Err(failure) if failure.kind == FailureKind::Refused => failure,
+            result => return result,
+        };
+        let mut control_planes = ControlPlaneClient::for_whole_context(self.new_session());
+        let latest = control_planes.latest_rollout().await.ok();
+        let Some(automatic) =
+            latest.filter(|latest| latest.by == POOL_ROLLOUT_NAME && !has_finished(latest))
+        else {
+            return Err(refusal);
+        };
+        crate::tell!(
+            "waiting for the rollout that the control planes have started for the pool members"
+        );
+        let follow = RolloutWaitArgs {
+            wait: true,
+            timeout: self.args.rollout_timeout,
+        };
+        // If a member reverts its template, the plan's step for the pools tries again and reports that.
+        let followed = Box::pin(control_planes.follow(automatic, follow));
+        Box::pin(self.while_contacting_machines(followed)).await?;
+        start().await
     }
 
     /// Returns `None` if every Ready member has its pool's template.
